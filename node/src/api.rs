@@ -19,6 +19,7 @@ mod gateways;
 mod guard;
 mod headers;
 pub(crate) mod health;
+mod jobs;
 mod json;
 mod limits;
 pub(crate) mod live_status;

@@ -15,6 +15,7 @@ mod cron;
 mod demand;
 mod dependents;
 mod dry_run;
+mod ended;
 mod fingerprint;
 mod hooks;
 mod instances;
@@ -41,6 +42,7 @@ mod restricted;
 mod rewriting;
 mod roles;
 mod seals;
+mod sharing;
 mod traffic;
 mod transfers;
 mod unready;
@@ -216,6 +218,9 @@ struct Inner {
     known: Mutex<BTreeMap<AppUid, Known>>,
     /// An index of `known`. It is locked after that.
     names: Mutex<names::Names>,
+    /// Keeps a Job from relying on a shared object whose last user is removing it.
+    sharing: tokio::sync::RwLock<()>,
+    ended: Mutex<ended::Ended>,
     withheld: Mutex<roles::Withheld>,
     /// The finding about each application that has an earlier use of a restricted field.
     tolerated: Mutex<BTreeMap<AppUid, String>>,
@@ -336,6 +341,7 @@ async fn notice(inner: std::sync::Weak<Inner>, mut receiver: mpsc::Receiver<Noti
             return;
         };
         inner.on_noticed(&noticed);
+        inner.note_job(&noticed);
         if mirrors::is_service(&noticed.object) || noticed.object.api_version == kubevirt::VERSION {
             inner.rewired.notify_one();
         }

@@ -163,6 +163,8 @@ impl Call<'_> {
         match revision {
             Some(FIRST_REVISION..) => false,
             Some(_) if verb == "watch" => is_named,
+            // Only the mirror has the column with the site.
+            _ if is_table && verb == "get" && self.mirror.of == DependentKind::Job => false,
             _ => is_named && self.is_stored().await,
         }
     }

@@ -524,13 +524,23 @@ pub(super) async fn why(
     let freshness = freshness(query.as_deref())?;
     let read = shared.parts.store.read(&[group], freshness).await;
     let staleness = read.map_err(unread)?;
+    let (job, key) = match super::jobs::explain(&shared.parts, &key) {
+        Some((job, None)) => {
+            let answer = Json(json!({"decision": null, "job": job}));
+            return Ok(with_staleness(answer.into_response(), staleness));
+        }
+        Some((job, Some(more))) => (Some(job), more),
+        None => (None, key),
+    };
     let object = stored(catalog, &key);
     let mut answer = match (placement_of(catalog, &key), &object) {
         (Some(status), _) => {
             json!({"decision": status.decision, "history": status.history, "copies": status.copies})
         }
-        (None, Some(_)) => json!({"decision": null, "history": [], "copies": []}),
-        (None, None) => {
+        (None, _) if object.is_some() || job.is_some() => {
+            json!({"decision": null, "history": [], "copies": []})
+        }
+        (None, _) => {
             return Err(ProblemJson::new(
                 StatusCode::NOT_FOUND,
                 "krake::not-found",
@@ -538,6 +548,10 @@ pub(super) async fn why(
             ));
         }
     };
+    if let Some(job) = job {
+        answer["job"] = json!(job);
+        answer["application"] = json!(key.name);
+    }
     if let Some(object) = object {
         let stored = catalog.find_slots(&records::slot_key(&key, "").as_prefix());
         let mut stored: Vec<_> = stored.into_iter().flatten().collect();

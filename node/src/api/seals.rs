@@ -65,6 +65,9 @@ impl Shared {
     /// Answers a request for objects of the catalog.
     pub(super) async fn handle(&self, admitted: &Admitted, mut request: Request) -> Response {
         let service = &self.parts.service;
+        if let Some(asked) = &admitted.asked {
+            super::jobs::hide_applications(asked, &mut request);
+        }
         let (Some(mut store), Some(asked)) = (self.sealed_store(admitted), admitted.asked.clone())
         else {
             return service.handle(request).await;

@@ -203,7 +203,9 @@ pub fn demand(application: &Value) -> Demand {
     if storage > 0 {
         demand.amounts.insert(STORAGE.to_owned(), storage);
     }
-    demand.amounts.insert(APPLICATIONS.to_owned(), 1);
+    let name = application["metadata"]["name"].as_str().unwrap_or_default();
+    let count = u64::from(!name.starts_with(krake_model::plain::JOB_PREFIX));
+    demand.amounts.insert(APPLICATIONS.to_owned(), count);
     demand
 }
 

@@ -39,6 +39,19 @@ pub struct Why {
     pub jobs: Vec<JobStatus>,
 }
 
+/// The field `job` of the answer about the Application of a plain Job.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct JobWhy {
+    /// What the Job does, such as `waits` or `has succeeded`.
+    pub state: String,
+    /// Where it runs, or has run.
+    pub site: Option<String>,
+    /// Whether it is placed by itself or with its namespace, and why.
+    pub placed: String,
+    /// What it waits for in its namespace, and how many Jobs are ahead.
+    pub waits: Option<String>,
+}
+
 impl Why {
     /// The decision about the copy at one of these sites.
     pub fn decision_at(self, sites: &[String]) -> Option<DecisionRecord> {

@@ -349,6 +349,12 @@ pub(crate) fn job() -> Vec<Column> {
         Column::computed("Status", "How it is.", status),
         Column::computed("Completions", "Done and wanted.", completions),
         age(),
+        Column {
+            priority: 1,
+            ..Column::computed("Site", "Where it runs, or has run.", |job| {
+                or_none(text(job, "/metadata/labels/krake.dev~1site"))
+            })
+        },
     ]
 }
 

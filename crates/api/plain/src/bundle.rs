@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use krake_workload::shipped::{has_ended, is_protected, manifest_of, origin};
 use serde_json::Value;
 
+use crate::batch::is_apart;
 use crate::is_deleted;
 
 /// The most bytes of the manifests of a namespace. An Application may have more, which leaves room
@@ -18,9 +19,9 @@ pub fn is_release(object: &Value) -> bool {
     object["kind"] == "Secret" && object["type"] == "helm.sh/release.v1"
 }
 
-/// Whether the sites get a plain object.
+/// Whether the sites get a plain object with its namespace.
 pub fn is_sent(object: &Value) -> bool {
-    (!is_deleted(object) || is_protected(object)) && !is_release(object)
+    (!is_deleted(object) || is_protected(object)) && !is_release(object) && !is_apart(object)
 }
 
 /// The manifests of these objects. `before` are those that the sites have now.

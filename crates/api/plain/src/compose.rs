@@ -21,6 +21,8 @@ pub struct Contents {
     pub rights: Vec<Value>,
     /// The Application with the name [`APP`].
     pub application: Option<Value>,
+    /// Whether it has Jobs that are left out of `objects`.
+    pub has_other_jobs: bool,
     /// Whether the namespace is being deleted.
     pub is_deleted: bool,
 }
@@ -41,7 +43,7 @@ pub fn next(namespace: &str, contents: &Contents, now: &str) -> Step {
     let objects = contents.objects.iter();
     let mut own = objects.filter(|object| !is_default_account(object));
     let Some(old) = &contents.application else {
-        if own.all(is_deleted) {
+        if own.all(is_deleted) && !contents.has_other_jobs {
             return Step::Nothing;
         }
         let empty = json!({"apiVersion": "krake.dev/v1", "kind": "Application",
@@ -58,8 +60,9 @@ pub fn next(namespace: &str, contents: &Contents, now: &str) -> Step {
         .any(|(key, value)| key == "standby" || key != "source" && is_set(value))
         || old["metadata"].get("managedFields").is_some();
     let mut new = old.clone();
+    let is_empty = own.next().is_none() && !contents.has_other_jobs;
     // The standby goes with the Application.
-    if own.next().is_none() && (contents.is_deleted || !is_written) && !looks_lost(old) {
+    if is_empty && (contents.is_deleted || !is_written) && !looks_lost(old) {
         new["metadata"]["deletionTimestamp"] = now.into();
         // Deleted claims are gone by now. Those of StatefulSets stay, as they do in a cluster.
         new["metadata"]["annotations"][KEEP_VOLUMES] = "true".into();
@@ -67,8 +70,7 @@ pub fn next(namespace: &str, contents: &Contents, now: &str) -> Step {
         new = with_manifests(old, contents, now);
     }
     if new["spec"] != old["spec"] || is_deleted(&new) {
-        let generation = old["metadata"]["generation"].as_i64().unwrap_or(0);
-        new["metadata"]["generation"] = (generation + 1).into();
+        crate::raise_generation(&mut new);
     }
     match new == *old {
         true => Step::Nothing,
@@ -95,7 +97,7 @@ pub fn as_written<'a>(application: &'a Value, stored: Option<&Value>) -> Cow<'a,
 }
 
 /// Whether a site is chosen for this manifest: it has pods, or its operator may create some.
-fn starts_namespace(manifest: &Value) -> bool {
+pub(crate) fn starts_namespace(manifest: &Value) -> bool {
     match custom::group_of(manifest) {
         Some(_) => !custom::is_optional(manifest),
         None => spec_in(manifest).is_some(),
@@ -117,7 +119,7 @@ fn with_manifests(old: &Value, contents: &Contents, now: &str) -> Value {
         new["status"] = json!({"phase": "Pending", "conditions": [{
             "type": ConditionType::Ready, "status": "False",
             "reason": Reason::NoWorkload, "lastTransitionTime": now,
-            "message": "no object of the namespace has pods, so no site is chosen yet",
+            "message": "no object that runs with the namespace has pods, so no site is chosen yet",
         }]});
     }
     new["spec"]["source"]["manifests"] = manifests.into();

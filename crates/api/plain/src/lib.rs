@@ -3,6 +3,7 @@
 //!
 //! - [`bundle`]: which objects go to the sites, and how many may
 //! - [`compose`]: the next step for the Application of a namespace
+//! - [`batch`]: Jobs that are placed by themselves
 //! - [`reflect`]: what the objects show of their copies
 //! - [`rights`]: the roles and bindings that are meant for the sites
 //! - [`derived`]: the objects of other Applications
@@ -10,6 +11,7 @@
 //! - [`owners`]: which of these objects own the pods, Jobs and claims of a site
 
 pub mod adoption;
+pub mod batch;
 pub mod bundle;
 pub mod compose;
 pub mod derived;
@@ -36,6 +38,12 @@ pub fn is_default_account(object: &Value) -> bool {
 /// Whether an Application runs the plain objects of its namespace.
 pub fn is_composed(application: &Value) -> bool {
     application["spec"]["source"]["namespace"].is_object()
+}
+
+/// Gives an Application its next generation.
+pub fn raise_generation(application: &mut Value) {
+    let generation = &mut application["metadata"]["generation"];
+    *generation = (generation.as_i64().unwrap_or(0) + 1).into();
 }
 
 /// The manifests of an Application.

@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use krake_model::plain::APP;
+use krake_model::plain::{APP, JOB_PREFIX};
 use krake_workload::{counterparts, list, title};
 use serde_json::{Value, json};
 
@@ -25,11 +25,12 @@ fn text<'a>(value: &'a Value, field: &str) -> &'a str {
     value[field].as_str().unwrap_or_default()
 }
 
-/// The name of the Application that runs a listed object.
-fn app_of(object: &Value) -> &str {
+/// Whether the Application with this name runs a listed object.
+fn is_run_by(object: &Value, app: &str) -> bool {
     let mut owners = list(&object["metadata"], "ownerReferences").iter();
     let application = owners.find(|owner| owner["apiVersion"] == "krake.dev/v1");
-    application.map_or(APP, |owner| text(owner, "name"))
+    let is_plain = app == APP || object["kind"] == "Job" && app.starts_with(JOB_PREFIX);
+    application.map_or(is_plain, |owner| owner["name"] == app)
 }
 
 /// How many values of a template a pod lacks, and how many it has. Items with names are compared
@@ -95,7 +96,7 @@ impl Owners {
         }
         let own = format!("{kind}/{name}");
         let owner = self.listed.get(self.stand_ins.get(uid).unwrap_or(&own));
-        let Some(owner) = owner.filter(|one| one["apiVersion"] == version && app_of(one) == app)
+        let Some(owner) = owner.filter(|one| one["apiVersion"] == version && is_run_by(one, app))
         else {
             return;
         };

@@ -9,6 +9,7 @@ mod copies;
 #[cfg(test)]
 mod custom_tests;
 mod deletion;
+mod jobs;
 mod refusals;
 mod rollouts;
 mod status;
@@ -20,6 +21,7 @@ use krake_model::Timestamp;
 use krake_model::command::Action;
 use krake_model::decision::Candidate;
 use krake_workload::custom;
+use krake_workload::jobs::Progress;
 use krake_workload::shipped::has_ended;
 use serde_json::Value;
 
@@ -40,6 +42,10 @@ pub struct Namespace<'a> {
     pub unsuitable: &'a [Candidate],
     /// For the kinds of refused custom objects, as `group/version/Kind`: each site that serves one.
     pub serving: &'a [(String, String)],
+    /// Whether Jobs get a note with their site. Nodes below level 4 would send it to the sites.
+    pub notes_sites: bool,
+    /// The end that the owner has recorded, if the Application is that of one Job.
+    pub end: Option<Progress>,
 }
 
 /// The command that explains the placement of a plain object's namespace.
@@ -86,6 +92,10 @@ pub fn reflect(namespace: Namespace<'_>, now: Timestamp) -> Changes {
         if let Some(seen) = copies::seen(stored, copies) {
             assigned::show(&mut object, &seen, objects);
             status::show(&mut object, &seen, now);
+            if namespace.notes_sites && kind(stored) == "Job" {
+                jobs::show_absent(&mut object, &seen, namespace.end, now);
+                jobs::show_site(&mut object, stored, namespace);
+            }
             if let Some(why) = refusals::show(&mut object, namespace, now) {
                 changes.refusals.push((object.clone(), why));
             }

@@ -138,7 +138,7 @@ fn written(object: &Value) -> Option<Value> {
         own["spec"] = spec;
     }
     take(&mut own, "", "status");
-    for key in [ASSIGNED, REFUSED, REVISION] {
+    for key in [ASSIGNED, REFUSED, REVISION, shipped::SITE] {
         take(&mut own, "/metadata/annotations", key);
     }
     let metadata = own.get_mut("metadata")?.as_object_mut()?;

@@ -20,6 +20,9 @@ use crate::shipped::is_shipped;
 /// The kind of objects that run once, and start over when they move.
 pub const JOB: &str = "batch/v1/Job";
 
+/// The kinds of plain objects that a Job takes along, and shares with others at its site.
+pub const SHARED: [&str; 4] = ["ConfigMap", "NetworkPolicy", "Secret", "ServiceAccount"];
+
 /// Kinds that do not run by themselves. An application of these kinds is over when its jobs are.
 const PASSIVE: [&str; 9] = [
     JOB,

@@ -4,7 +4,7 @@ use serde_json::Value;
 
 const PREFIX: &str = "krake.dev/";
 /// The keys, without their prefix.
-const RESERVED: [&str; 32] = [
+const RESERVED: [&str; 34] = [
     "app",
     "app-uid",
     "arrived",
@@ -13,6 +13,7 @@ const RESERVED: [&str; 32] = [
     "content",
     "data-of",
     "elsewhere",
+    "ended",
     "exclusive",
     "federation",
     "generation",
@@ -25,6 +26,7 @@ const RESERVED: [&str; 32] = [
     "mover",
     "namespace",
     "object",
+    "placed",
     "received",
     "refused",
     "reused",

@@ -10,13 +10,17 @@ use crate::{list, title};
 /// The annotation of a shipped manifest with the UID of its plain object.
 pub const OBJECT: &str = "krake.dev/object";
 /// The annotation of a shipped manifest with the generation of its plain object.
-pub(crate) const GENERATION: &str = "krake.dev/generation";
+pub const GENERATION: &str = "krake.dev/generation";
 /// The annotation of a plain object that its sites refuse, with their reason. Such an object keeps
 /// no copy from being admitted or ready, because no copy that runs has it.
 pub const REFUSED: &str = "krake.dev/refused";
 /// The annotation of a plain object with the fields that show the values of a site, as a JSON
 /// object. Its keys are fields of the spec, and `nodePorts`.
 pub const ASSIGNED: &str = "krake.dev/assigned";
+/// The annotation of a plain Job that says whether it stays with its namespace.
+pub const PLACED: &str = "krake.dev/placed";
+/// The annotation of a plain Job with the site that runs it, or has run it.
+pub const SITE: &str = "krake.dev/site";
 /// The annotation of a Deployment, and of its ReplicaSets, with the number of the rollout.
 pub const REVISION: &str = "deployment.kubernetes.io/revision";
 /// The finalizer that keeps a deleted plain object until live sites have removed it.
@@ -123,6 +127,9 @@ pub fn manifest_of(object: &Value) -> Value {
     let mut annotations = own["annotations"].as_object().cloned().unwrap_or_default();
     annotations.remove(ASSIGNED);
     annotations.remove(REVISION);
+    if object["kind"] == "Job" {
+        annotations.retain(|key, _| key != PLACED && key != SITE);
+    }
     annotations.remove("kubectl.kubernetes.io/last-applied-configuration");
     let refusal = annotations.get(REFUSED).and_then(Value::as_str);
     if refusal.and_then(legacy::read) == Some(Marker::ServedElsewhere) {

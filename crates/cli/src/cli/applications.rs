@@ -2,6 +2,7 @@
 
 use krake_access::roles::FIELDS_OF_SITE;
 use krake_model::AppKey;
+use krake_model::plain::WITH_JOBS;
 use serde_json::Value;
 
 use super::session::Session;
@@ -25,7 +26,7 @@ pub async fn local(session: &Session, path: &str) -> Result<Vec<Value>, ClientEr
 
 /// All applications. A site's operator, who may not list all, gets those at `sites`.
 pub async fn around(session: &Session, sites: &[&str]) -> Result<Vec<Value>, ClientError> {
-    let path = Resource::applications().collection(None);
+    let path = with_query(&Resource::applications().collection(None), WITH_JOBS);
     match local(session, &path).await {
         Err(error) if error.is_forbidden() && !sites.is_empty() => {}
         all => return all,

@@ -141,7 +141,7 @@ pub enum Command {
     /// All objects are checked first, and then applied in their order. More than 50 applications in
     /// a row are applied eight at a time.
     Apply(ApplyArgs),
-    /// Explain why an application runs where it runs
+    /// Explain why an application or a Job runs where it runs, or what it waits for
     Why(WhyArgs),
     /// List objects: apps, pods, volumes, sites, placements, nodes, events, users, …
     Get(GetArgs),
@@ -432,9 +432,12 @@ pub enum DryRun {
 /// Arguments of `why`.
 #[derive(Debug, Args)]
 pub struct WhyArgs {
-    /// The application, as NAME or NAMESPACE/NAME
+    /// The application, as NAME or NAMESPACE/NAME, or the word `job`
     #[arg(value_name = "[NS/]APP")]
     pub app: String,
+    /// After `job`: the name of a plain Job
+    #[arg(value_name = "JOB")]
+    pub job: Option<String>,
     /// Also show the numbers of all sites, the copies and earlier decisions
     #[arg(long)]
     pub details: bool,

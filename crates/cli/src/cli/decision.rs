@@ -1,6 +1,7 @@
 //! `plan` and `why`: placement decisions as text.
 
 mod brief;
+mod job;
 mod slots;
 
 use std::collections::BTreeMap;
@@ -8,6 +9,7 @@ use std::fmt::Write as _;
 
 use krake_model::application::CopyStatus;
 use krake_model::decision::{Candidate, DecisionRecord, Outcome as Decided, Part, Term, Verdict};
+use krake_model::plain::app_of_job;
 use krake_model::{AppKey, Timestamp};
 use serde_json::json;
 
@@ -23,6 +25,11 @@ use crate::client::{
     with_query,
 };
 use crate::manifest::{Document, check};
+
+/// Whether a word of a command line names the kind Job.
+pub(super) fn is_job(word: &str) -> bool {
+    matches!(word, "job" | "jobs" | "job.batch")
+}
 
 /// The time of day, such as `09:41:02Z`, with the date if it is not today.
 fn clock(time: Timestamp, now: Timestamp) -> String {
@@ -393,19 +400,43 @@ pub async fn why(session: &Session, arguments: &WhyArgs) -> Outcome {
     let (namespace, name) = word
         .split_once('/')
         .unwrap_or((session.namespace.as_str(), word));
-    let app = AppKey::new(namespace, name);
-    let mut path = format!("/v1/why/{}/{}", encode(namespace), encode(name));
-    if let Some(consistency) = arguments.consistency {
-        path = with_query(&path, &format!("consistency={}", consistency.name()));
+    let mut app = match &arguments.job {
+        Some(job) if is_job(word) => app_of_job(&session.namespace, job),
+        Some(_) => {
+            let report = Report::new(Exit::Usage, "usage", "`why` explains one application or Job");
+            return Err(report.help("write `krakectl why APP` or `krakectl why job NAME`").into());
+        }
+        None => AppKey::new(namespace, name),
+    };
+    let ask = async |app: &AppKey| {
+        let mut path = format!("/v1/why/{}/{}", encode(&app.namespace), encode(&app.name));
+        if let Some(consistency) = arguments.consistency {
+            path = with_query(&path, &format!("consistency={}", consistency.name()));
+        }
+        if let Some(revision) = &arguments.resource_version {
+            path = with_query(&path, &format!("resourceVersion={}", encode(revision)));
+        }
+        session.client.send(&Request::get(path)).await
+    };
+    let mut answer = ask(&app).await;
+    // `job/NAME` also names an application in a namespace `job`, and that comes first.
+    let is_unknown = |error: &ClientError| error.is_not_found() || error.is_forbidden();
+    if word.contains('/') && is_job(namespace) && answer.as_ref().is_err_and(is_unknown) {
+        app = app_of_job(&session.namespace, name);
+        answer = ask(&app).await;
     }
-    if let Some(revision) = &arguments.resource_version {
-        path = with_query(&path, &format!("resourceVersion={}", encode(revision)));
-    }
-    let answer = session.client.send(&Request::get(path)).await;
     let answer = answer.map_err(|error| missing(&app, error))?;
     let text = if arguments.output.is_table() {
         let with_details = arguments.details || arguments.output == Format::Wide;
-        why_text(&app, &answer.json()?, now(), with_details)
+        let all: serde_json::Value = answer.json()?;
+        let explain = |app: &AppKey| Ok::<_, ClientError>(why_text(app, &answer.json()?, now(), with_details));
+        match serde_json::from_value(all["job"].clone()) {
+            Ok(job) => {
+                let more = all["application"].as_str().map(|name| AppKey::new(&app.namespace, name));
+                job::text(&app, &job, more.as_ref().map(explain).transpose()?.as_deref())
+            }
+            Err(_) => explain(&app)?,
+        }
     } else {
         arguments.output.print(&answer.json()?)
     };
@@ -422,6 +453,11 @@ pub async fn why(session: &Session, arguments: &WhyArgs) -> Outcome {
 fn missing(app: &AppKey, error: ClientError) -> Failure {
     if !error.is_not_found() {
         return error.into();
+    }
+    if let Some(job) = app.job() {
+        let text = format!("there is no plain Job {job} in namespace {}", app.namespace);
+        let help = "`krakectl get jobs -A` lists all; for a Job of an application, ask about that one";
+        return Report::new(Exit::NotFound, "not-found", text).help(help).into();
     }
     let title = Resource::applications().title(&app.name);
     Report::new(

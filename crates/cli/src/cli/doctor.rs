@@ -102,6 +102,7 @@ pub async fn applications(session: &Session, sites: &[Value]) -> Outcome<Vec<Val
                 .chain([&*session.namespace])
             {
                 let own = Resource::applications().collection(Some(namespace));
+                let own = crate::client::with_query(&own, krake_model::plain::WITH_JOBS);
                 apps.extend(unless_refused(local(session, &own).await)?);
             }
             apps.extend(unless_refused(around(session, &identity.sites()).await)?);

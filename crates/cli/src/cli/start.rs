@@ -3,6 +3,7 @@
 use clap::Args;
 use krake_model::command::Action;
 use krake_model::jobs::{JobState, JobStatus, START_NOW};
+use krake_model::plain::{APP, JOB_LABEL};
 use serde::Deserialize as _;
 use serde_json::json;
 
@@ -10,6 +11,7 @@ use super::exit::Exit;
 use super::report::{Outcome, Report};
 use super::session::Session;
 use super::wait::Target;
+use crate::client::{Resource, encode, with_query};
 
 /// Arguments of `start`.
 #[derive(Debug, Args)]
@@ -28,34 +30,56 @@ pub struct StartArgs {
 /// When the application does not exist, no such Job waits, or no node answers.
 pub async fn run(session: &Session, arguments: &StartArgs) -> Outcome {
     let target = Target::application(session, &arguments.app);
-    let (path, title) = (target.path(), target.title());
-    let app = session.client.get(&path).await?;
+    let (key, applications) = (target.key(), Resource::applications());
+    let mut apps = vec![session.client.get(&target.path()).await?];
+    if key.name == APP {
+        // These have the Jobs that are placed by themselves.
+        let all = applications.collection(Some(&key.namespace));
+        let path = with_query(&all, &format!("labelSelector={}", encode(JOB_LABEL)));
+        apps.extend(session.client.list(&path, false).await?.items);
+    }
+    let (title, mut has_started) = (target.title(), false);
+    for app in &apps {
+        let name = app["metadata"]["name"].as_str().unwrap_or_default();
+        let path = applications.object(&key.namespace, name);
+        has_started |= start(session, arguments, (app, &path), &title).await?;
+    }
+    if has_started {
+        return Ok(());
+    }
+    let message = match &arguments.job {
+        Some(name) => format!("no Job `{name}` of {title} is waiting"),
+        None => format!("no Job of {title} is waiting"),
+    };
+    let help = format!("{} lists its Jobs", key.command(Action::Why));
+    Err(Report::new(Exit::NotFound, "not-found", message).help(help).into())
+}
+
+/// Ends the waiting of the Jobs that are meant in one Application. Returns whether it has any.
+async fn start(
+    session: &Session,
+    arguments: &StartArgs,
+    (app, path): (&serde_json::Value, &str),
+    title: &str,
+) -> Outcome<bool> {
     let mut jobs = Vec::<JobStatus>::deserialize(&app["status"]["jobs"]).unwrap_or_default();
     jobs.retain(|job| job.state == JobState::Waiting);
     let is_meant = |job: &&JobStatus| arguments.job.as_ref().is_none_or(|name| *name == job.name);
     let meant = Vec::from_iter(jobs.iter().filter(is_meant));
     if meant.is_empty() {
-        let message = match &arguments.job {
-            Some(name) => format!("no Job `{name}` of {title} is waiting"),
-            None => format!("no Job of {title} is waiting"),
-        };
-        let why = target.key().command(Action::Why);
-        let help = format!("{why} lists its Jobs");
-        return Err(Report::new(Exit::NotFound, "not-found", message)
-            .help(help)
-            .into());
+        return Ok(false);
     }
     // The Jobs of an earlier request may not have started yet.
     let earlier = app["metadata"]["annotations"][START_NOW].as_str();
     let asked = |job: &&JobStatus| is_meant(job) || job.is_named_in(earlier.unwrap_or_default());
     let ids = Vec::from_iter(jobs.iter().filter(asked).map(JobStatus::id));
     let patch = json!({"metadata": {"annotations": {START_NOW: ids.join(",")}}});
-    session.client.merge(&path, &patch).await?;
+    session.client.merge(path, &patch).await?;
     for job in meant {
         let name = &job.name;
         session
             .ui
             .out(&format!("Job/{name} of {title} starts now"))?;
     }
-    Ok(())
+    Ok(true)
 }

@@ -321,6 +321,10 @@ pub trait Copies: Send + Sync {
     /// When the guard could not be told.
     async fn renew_lease(&self, uid: AppUid, time: Duration) -> Result<(), BackendError>;
 
+    /// From now on, a plain Job that has ended outlasts its copy while `keeps` says so, so that its
+    /// logs stay readable.
+    fn keep_ended_jobs(&self, _keeps: crate::KeepsJob) {}
+
     /// Removes leftovers, such as empty namespaces that Krake created, and broken pods of abandoned
     /// revisions. The node calls it every few seconds.
     ///

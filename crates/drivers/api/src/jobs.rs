@@ -23,3 +23,16 @@ pub struct TimedJob {
     /// What the node has said when it started the Job. `None` if it has not started it.
     pub started: Option<JobStatus>,
 }
+
+/// Tells whether the federation still has a plain Job that has ended at this site. It takes the
+/// Job's namespace in the federation with its name, and the UID of its plain object.
+#[derive(Clone)]
+pub struct KeepsJob(pub std::sync::Arc<Judge>);
+
+type Judge = dyn Fn((&str, &str), &str) -> bool + Send + Sync;
+
+impl std::fmt::Debug for KeepsJob {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("KeepsJob")
+    }
+}

@@ -30,7 +30,7 @@ pub use self::adoption::{Adoption, Contents, Release};
 pub use self::copies::{Copies, Deletion, Fits, Observed, Phase, Survey, Trial, Workload};
 pub use self::dependents::{Alteration, Dependent, DependentKind, is_shown_as_claim};
 pub use self::instances::{Answer, Instance, Instances};
-pub use self::jobs::TimedJob;
+pub use self::jobs::{KeepsJob, TimedJob};
 pub use self::traffic::{Answered, Traffic};
 pub use self::transfers::{HeldTransfer, Side, TransferOrder, Transfers};
 pub use self::volumes::{Claim, VolumeChange, Volumes};

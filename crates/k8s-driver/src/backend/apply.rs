@@ -14,6 +14,7 @@ use serde_json::Value;
 use super::fingerprint::Fingerprint;
 use super::objects::{DEFINITION, reference};
 use super::ownership::taken;
+use super::sharing::may_share;
 use super::waves::waves;
 use super::{AT_ONCE, Inner, Known, hooks, outdated};
 use crate::leases;
@@ -148,7 +149,8 @@ impl Inner {
                 .names
                 .lock()
                 .holders(&known, noted.uid, (&noted.namespace, object));
-            if let Some(other) = others.first() {
+            let is_rival = |other: &&&Known| !may_share([&noted.app, &other.ledger.app], object);
+            if let Some(other) = others.iter().find(is_rival) {
                 return Err(taken(object, &other.ledger.app.to_string()));
             }
         }

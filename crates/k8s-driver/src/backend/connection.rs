@@ -114,6 +114,8 @@ impl Inner {
             mirroring: tokio::sync::Mutex::default(),
             diversions: parking_lot::Mutex::default(),
             moving: parking_lot::Mutex::default(),
+            sharing: tokio::sync::RwLock::default(),
+            ended: parking_lot::Mutex::default(),
             answered: parking_lot::Mutex::default(),
             rewired: Arc::default(),
             claims_changed: Arc::default(),
@@ -128,6 +130,7 @@ impl Inner {
         let next = Self::connect(&self.config, self.context.clone(), self.changes.clone()).await?;
         next.moving.lock().policy = self.moving.lock().policy.clone();
         *next.answered.lock() = self.answers();
+        next.ended.lock().keeps = self.ended.lock().keeps.clone();
         next.goes_on().await?;
         Ok(next)
     }

@@ -298,11 +298,16 @@ impl Copies for KubernetesBackend {
         }
     }
 
+    fn keep_ended_jobs(&self, keeps: krake_driver::KeepsJob) {
+        self.inner().ended.lock().keeps = Some(keeps);
+    }
+
     async fn collect_garbage(&self) -> Result<(), BackendError> {
         let inner = &self.inner();
         inner.load().await?;
         inner.probed.lock().forget_old();
         inner.delete_abandoned_pods().await;
+        inner.remove_ended().await;
         inner.remove_empty_namespaces().await
     }
 }

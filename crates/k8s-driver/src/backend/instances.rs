@@ -43,11 +43,28 @@ impl Inner {
     /// The applications of a namespace of the federation, or of all.
     async fn apps_in(&self, namespace: Option<&str>) -> Result<Apps, BackendError> {
         self.load().await?;
+        let (mut apps, mut places) = (Apps::new(), BTreeMap::new());
+        for (uid, (app, place)) in self.ended_apps(namespace) {
+            let key = (place.clone(), app.namespace.clone());
+            if !places.contains_key(&key) {
+                places.insert(key.clone(), self.is_for(&place, &app).await?);
+            }
+            apps.extend(places[&key].then_some((uid, (app, place))));
+        }
         let known = self.known.lock();
         let ledgers = known.values().map(|known| &known.ledger);
         let ledgers = ledgers.filter(|one| namespace.is_none_or(|name| one.app.namespace == name));
-        let apps = ledgers.map(|one| (one.uid, (one.app.clone(), one.namespace.clone())));
-        Ok(apps.collect())
+        apps.extend(ledgers.map(|one| (one.uid, (one.app.clone(), one.namespace.clone()))));
+        Ok(apps)
+    }
+
+    /// Notes the object of an application above an owner, so that a list of pods need not read it.
+    pub(super) fn remember_owner(&self, uid: &str, root: Option<Root>) {
+        let mut owners = self.owners.lock();
+        if owners.len() >= REMEMBERED_MAX {
+            owners.clear();
+        }
+        owners.insert(uid.to_owned(), root);
     }
 
     /// The object of an application that owns a pod or a claim, also indirectly.
@@ -88,11 +105,7 @@ impl Inner {
                 .map(|uid| (uid, format!("{}/{}", owner.kind, owner.name)));
             next = owner_of(&object.metadata).filter(|_| found.is_none());
         }
-        let mut owners = self.owners.lock();
-        if owners.len() >= REMEMBERED_MAX {
-            owners.clear();
-        }
-        owners.insert(first.uid, found.clone());
+        self.remember_owner(&first.uid, found.clone());
         Ok(found)
     }
 

@@ -5,12 +5,13 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
 use krake_driver::{BackendError, Workload};
-use krake_model::AppUid;
+use krake_model::{AppKey, AppUid};
 use krake_workload::shipped::is_refused;
 use serde_json::Value;
 
 use super::ownership::taken;
 use super::plain::is_plain;
+use super::sharing::may_share;
 use super::{Inner, Known};
 use crate::ledger::{Ledger, ObjectRef};
 
@@ -91,27 +92,28 @@ impl Inner {
             own.iter().any(|object| name == Some(&object.name))
         };
         let others = promised.iter().filter(|other| other.uid != workload.uid);
-        let coming: Vec<(ObjectRef, String)> = others
+        let coming: Vec<(ObjectRef, &AppKey)> = others
             .flat_map(|other| {
                 let namesakes = other.components.iter().filter(is_namesake);
                 let here = namesakes.filter(|_| self.place_of(other) == place);
                 let objects = here.filter_map(ObjectRef::of);
-                objects.map(|object| (object, other.app.to_string()))
+                objects.map(|object| (object, &other.app))
             })
             .collect();
         let known = self.known.lock();
         for object in &own {
-            let has = |one: &ObjectRef| one.is(object);
+            let is_rival = |other: &AppKey| !may_share([&workload.app, other], object);
             let there = self
                 .names
                 .lock()
                 .holders(&known, workload.uid, (&place, object));
             // What is being deleted makes room for its successor.
-            if let Some(other) = there.iter().find(|one| one.deleting_since.is_none()) {
+            let mut staying = there.iter().filter(|one| one.deleting_since.is_none());
+            if let Some(other) = staying.find(|one| is_rival(&one.ledger.app)) {
                 return Err(taken(object, &other.ledger.app.to_string()));
             }
-            if let Some((_, other)) = coming.iter().find(|(one, _)| has(one)) {
-                return Err(taken(object, other));
+            if let Some((_, other)) = coming.iter().find(|(one, app)| one.is(object) && is_rival(app)) {
+                return Err(taken(object, &other.to_string()));
             }
         }
         Ok(())
@@ -121,7 +123,6 @@ impl Inner {
 #[cfg(test)]
 mod tests {
     use krake_driver::{Backend as _, Code};
-    use krake_model::AppKey;
     use serde_json::json;
 
     use super::*;

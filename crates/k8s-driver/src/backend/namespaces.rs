@@ -206,10 +206,8 @@ impl Inner {
         if self.is_callee(namespace) || self.moving.lock().places().contains_key(namespace) {
             return true;
         }
-        let known = self.known.lock();
-        known
-            .values()
-            .any(|known| known.ledger.namespace == namespace)
+        let is_there = |known: &super::Known| known.ledger.namespace == namespace;
+        self.has_ended_jobs(namespace) || self.known.lock().values().any(is_there)
     }
 
     /// Removes namespaces that have been without an application for [`NAMESPACE_GRACE`] and are

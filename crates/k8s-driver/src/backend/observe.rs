@@ -375,7 +375,7 @@ impl Inner {
 
     pub(super) fn observe_known(&self, known: &Known) -> Observed {
         let mut observed = self.observe_objects(known);
-        if known.ledger.app.name == krake_model::plain::APP {
+        if known.ledger.app.is_plain() {
             self.observe_plain(known, &mut observed);
         }
         let warnings = [

@@ -5,6 +5,7 @@ use krake_driver::{BackendError, Code, Workload};
 use super::Inner;
 use super::mirrors::is_service;
 use super::objects::brought;
+use super::sharing::may_inherit;
 use crate::cluster::call_unless;
 use crate::ledger::{APP_ANNOTATION, Ledger, ObjectRef, UID_LABEL};
 
@@ -96,6 +97,7 @@ impl Inner {
                 }
                 Ok(())
             }
+            _ if may_inherit(&workload.app, object, &found) => Ok(()),
             Some(uid) => {
                 let other = found
                     .metadata

@@ -8,7 +8,6 @@ use futures::future::{BoxFuture, FutureExt, join_all};
 use futures::stream::{self, StreamExt};
 use krake_driver::{BackendError, Code, Workload};
 use krake_model::backoff::Backoff;
-use krake_model::plain::APP;
 use krake_workload::custom::{group_of, is_optional};
 use krake_workload::data::CLAIM;
 use krake_workload::hooks::Chart;
@@ -22,6 +21,7 @@ use super::mirrors::is_service;
 use super::objects::reference;
 use super::ownership::taken;
 use super::plain_kinds::Usable;
+use super::sharing::{is_borrowed, may_share};
 use super::waves::waves;
 use super::{AT_ONCE, Inner, Known};
 use crate::cluster::call;
@@ -38,7 +38,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// Whether a workload consists of plain objects. It is empty after the last one was deleted.
 pub(super) fn is_plain(workload: &Workload) -> bool {
-    workload.app.name == APP && workload.components.iter().all(is_shipped)
+    workload.app.is_plain() && workload.components.iter().all(is_shipped)
 }
 
 /// The manifest that an error of a probe is about.
@@ -239,7 +239,9 @@ impl Inner {
             .names
             .lock()
             .holders(&known, workload.uid, (&place, object));
-        Some(taken(object, &others.first()?.ledger.app.to_string()))
+        let mut others = others.iter().map(|other| &other.ledger.app);
+        let rival = others.find(|other| !may_share([&workload.app, other], object))?;
+        Some(taken(object, &rival.to_string()))
     }
 
     /// Deletes the dropped objects. Returns the ledger, and those that it still lists.
@@ -306,6 +308,9 @@ impl Inner {
                 known.plain.is_some() && known.manifests.get(object) != Some(digest)
             });
             let written = async {
+                if is_borrowed(&workload.app, object) {
+                    return self.borrow(workload, manifest, ledger).await.map(|()| None);
+                }
                 if !is_there {
                     if self.has_run_unseen(manifest, ledger).await? {
                         return Ok(None);
@@ -328,7 +333,7 @@ impl Inner {
     }
 
     /// Checks that the name of an object is free, and removes an earlier plain object of that name.
-    async fn make_way(
+    pub(super) async fn make_way(
         &self,
         workload: &Workload,
         manifest: &Value,
@@ -354,7 +359,7 @@ impl Inner {
                 return Ok(());
             }
         }
-        if is_earlier && !self.remove_one(ledger.uid, &object, namespace).await? {
+        if is_earlier && !self.remove_object(ledger.uid, &object, namespace).await? {
             let message = format!("the earlier {object} is still being removed");
             return Err(BackendError::new(Code::Busy, message));
         }

@@ -10,6 +10,7 @@ use krake_workload::shipped::origin;
 use serde_json::{Map, Value, json};
 
 use super::plain::Setback;
+use super::sharing::is_borrowed;
 use super::{Inner, Known};
 use crate::ledger::ObjectRef;
 use crate::readiness::Health;
@@ -100,8 +101,12 @@ fn report_of(kind: &str, found: &Value) -> Option<ObjectReport> {
 
 impl Known {
     /// Whether an object counts for the state of the copy. A plain one does not while it is being
-    /// removed, or while it is left out as refused and no earlier version `exists`.
+    /// removed, or while it is left out as refused and no earlier version `exists`. One that a Job
+    /// only uses counts until it is applied.
     pub(super) fn counts(&self, object: &ObjectRef, exists: bool) -> bool {
+        if is_borrowed(&self.ledger.app, object) {
+            return self.plain.as_ref().is_some_and(|plain| plain.setbacks.contains_key(object));
+        }
         self.plain.as_ref().is_none_or(|plain| {
             let is_left_out = plain.setbacks.get(object).is_some_and(Setback::is_left_out);
             !plain.going.contains(object) && (exists || !is_left_out)

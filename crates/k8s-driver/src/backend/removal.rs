@@ -6,12 +6,13 @@ use futures::future::{BoxFuture, FutureExt};
 use futures::stream;
 use futures::stream::StreamExt;
 use krake_driver::{BackendError, Code};
-use krake_model::AppUid;
+use krake_model::{AppKey, AppUid};
 use krake_workload::is_custom;
 use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
 use serde_json::{Value, json};
 
 use super::ownership::is_default_account;
+use super::sharing::{is_shared, may_inherit};
 use super::{AT_ONCE, Inner, MANAGER};
 use crate::cluster::{CALL_TIME, call, status_code};
 use crate::ledger::{Ledger, ObjectRef, UID_LABEL};
@@ -80,8 +81,27 @@ impl Inner {
         results.into_iter().filter_map(Result::transpose).collect()
     }
 
-    /// Removes one object if it belongs to the application. `true` when it no longer exists.
+    fn app_with(&self, uid: AppUid) -> Option<AppKey> {
+        Some(self.known.lock().get(&uid)?.ledger.app.clone())
+    }
+
+    /// Removes one object if it belongs to the application, and to no other. `true` when the
+    /// application no longer has it.
     pub(super) async fn remove_one(
+        &self,
+        uid: AppUid,
+        object: &ObjectRef,
+        namespace: &str,
+    ) -> Result<bool, BackendError> {
+        if !self.app_with(uid).is_some_and(|app| is_shared(&app, object)) {
+            return self.remove_object(uid, object, namespace).await;
+        }
+        let _turn = self.sharing.read().await;
+        Ok(self.leave_to_others(uid, object, namespace) || self.remove_object(uid, object, namespace).await?)
+    }
+
+    /// The same, also if others share the object.
+    pub(super) async fn remove_object(
         &self,
         uid: AppUid,
         object: &ObjectRef,
@@ -123,7 +143,11 @@ impl Inner {
             .as_ref()
             .and_then(|labels| labels.get(UID_LABEL))
             .is_some_and(|label| *label == uid.to_string());
-        if !ours || self.holds_kept_claim(object, &found).await? {
+        let ours = ours || self.app_with(uid).is_some_and(|app| may_inherit(&app, object, &found));
+        if !ours
+            || self.holds_kept_claim(object, &found).await?
+            || self.keep_ended((uid, object), &api, &found).await?
+        {
             return Ok(true);
         }
         let goes = found.metadata.deletion_timestamp.is_some();

@@ -67,6 +67,11 @@ impl Inner {
         }
         rename_accounts(&mut manifest, &workload.app.namespace, namespace);
         mark(&mut manifest, workload, namespaced.then_some(namespace));
+        if let Some(labels) = manifest["metadata"]["labels"].as_object_mut()
+            && super::sharing::is_borrowed(&workload.app, &object)
+        {
+            labels.remove(UID_LABEL);
+        }
         self.divert(&object, namespace, &mut manifest);
         Ok(manifest)
     }

@@ -82,6 +82,11 @@ impl<'a> Callee<'a> {
 }
 
 impl App {
+    /// Whether it has a Service and a site.
+    pub fn has_running_services(&self) -> bool {
+        !self.offered.services.is_empty() && !self.active.is_empty()
+    }
+
     /// The namespaces that it calls, or that may call it.
     pub fn partners(&self) -> impl Iterator<Item = &String> {
         let called = self.offered.calls.iter().map(|call| &call.namespace);
@@ -90,6 +95,27 @@ impl App {
 }
 
 impl Directory {
+    /// Tells of a backend whether pods of a namespace reach there all Services that they may call:
+    /// those of their namespace, and those that others offer to it.
+    pub fn resolves_for<'a>(&'a self, caller: &'a str) -> impl Fn(&str) -> bool + 'a {
+        let mut callable = Vec::new();
+        for (namespace, apps) in self.namespaces.iter() {
+            if namespace == caller || self.offers_to(namespace, caller) {
+                let first = offers(apps).into_values().filter_map(|all| all.into_iter().next());
+                let open = first.filter(|one| namespace == caller || one.service.offer_to.contains(caller));
+                callable.extend(open.map(|offer| (namespace, offer)));
+            }
+        }
+        move |from| {
+            callable.iter().all(|(namespace, offer)| {
+                let there = self.called(offer, from);
+                let crosses = || self.outdated(from, there).is_none() && self.hosts(namespace, from);
+                there.is_none_or(|there| there == from)
+                    || self.gap(offer, &[], from, there).is_none() && (*namespace == caller || crosses())
+            })
+        }
+    }
+
     /// The namespaces whose reach may depend on the applications of this one.
     pub fn partners(&self, namespace: &str) -> BTreeSet<String> {
         let apps = self.apps_of(namespace);

@@ -200,7 +200,11 @@ impl Checks {
         self.level(&write).await?;
         self.schema(&mut write)?;
         self.contents(&mut write).await?;
+        self.note_job(&mut write);
         self.quota(&write).await?;
+        if write.mode != Mode::Store && write.class() == Class::Plain {
+            crate::store::notes::hide(&write.kind.plural, write.object);
+        }
         // This comes last, because it writes to the catalog.
         self.claim_hosts(&write).await
     }

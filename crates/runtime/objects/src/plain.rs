@@ -1,6 +1,9 @@
 //! Plain objects in the catalog, and the composer that hands them to their Application.
 
+mod choosing;
 pub mod composer;
+mod dispatcher;
+pub mod jobs;
 mod sealed;
 pub(crate) mod stored;
 
@@ -27,7 +30,7 @@ pub(crate) fn hold(object: &Value, options: &Value) -> Result<Hold, ApiError> {
     let waits = kind == CLAIM || kind == "Pod" || policy == "Foreground";
     // An implied account cannot be removed from the catalog, so its deletion has to be a write.
     let waits = waits || account::is_implied(object);
-    let finalizer = (waits && bundle::is_sent(object)).then(|| shipped::FINALIZER.to_owned());
+    let finalizer = (waits && (bundle::is_sent(object) || krake_plain::batch::is_apart(object))).then(|| shipped::FINALIZER.to_owned());
     Ok(Hold {
         finalizers: Vec::from_iter(finalizer),
         ..Hold::default()

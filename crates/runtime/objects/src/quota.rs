@@ -274,6 +274,12 @@ impl Quotas {
         Usage::of(object).refusal(&limits, (&app.name, &old), (&demands, &[]))
     }
 
+    /// Why a new application would be refused even if the namespace had no other.
+    pub fn refusal_by_itself(&self, namespace: &str, object: &Value) -> Option<String> {
+        let limits = Some(self.limits(namespace)).filter(|limits| !limits.is_empty())?;
+        quota::refusal(&limits, &Amounts::new(), &Demand::default(), &quota::demand(object))
+    }
+
     /// Whether a namespace has a quota.
     pub fn apply_to(&self, namespace: &str) -> bool {
         !self.limits(namespace).is_empty()

@@ -5,29 +5,33 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use krake_consensus::{Batch, Expect, Operation, ProposeError};
+use krake_consensus::{Batch, Entry, Expect, Operation, ProposeError};
 use krake_model::application::{CopyState, CopyStatus};
 use krake_model::condition::EventReason;
 use krake_model::decision::Outcome;
 use krake_model::phase::Phase;
 use krake_model::{AppKey, GroupId, NodeId, Revision, plain};
-use krake_node_catalog::catalog::{Catalog, put};
+use krake_node_catalog::catalog::{self, Catalog, put};
 use krake_node_catalog::clock::now;
 use krake_node_catalog::controller::{self, Queue, Reconciler, Requeue};
 use krake_node_catalog::custom;
 use krake_node_catalog::frozen::{self, Stage};
 use krake_node_catalog::kinds::event;
 use krake_node_catalog::kinds::views::{self, Placement};
+use krake_node_catalog::level::Feature;
 use krake_node_catalog::records::{self, APPLICATIONS, CopyReport, ReportedState};
 use krake_owner::status::EventDraft;
 use krake_plain::reflect::{Changes, Namespace, SiteCopy, Standing, Warning, reflect};
 use krake_workload::custom::group_of;
+use krake_workload::jobs::Progress;
 use krake_workload::needs::kind_of;
-use krake_workload::shipped::is_refused;
+use krake_workload::shipped::{is_refused, origin};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
+
+use crate::plain::jobs;
 
 /// The pause after a namespace was written, so that the changes of a rollout share writes.
 const WRITE_PAUSE: Duration = Duration::from_secs(1);
@@ -56,15 +60,18 @@ struct Application {
 
 /// Unlike a view, this fails on a copy that it cannot read, so that no wrong status is written.
 #[derive(Default, Deserialize)]
-#[serde(default)]
+#[serde(default, rename_all = "camelCase")]
 struct Shown {
     copies: Vec<CopyStatus>,
+    completed_jobs: Vec<String>,
+    failed_jobs: Vec<String>,
+    no_site_admits: bool,
 }
 
 struct Reflector {
     catalog: Catalog,
-    reports: Mutex<BTreeMap<String, Reports>>,
-    queue: Queue<String>,
+    reports: Mutex<BTreeMap<AppKey, Reports>>,
+    queue: Queue<AppKey>,
 }
 
 /// Starts the reflector. It reads the reports of sites on their way to the owner, which gets them
@@ -104,8 +111,8 @@ impl Reflector {
 
     /// Takes the objects out of a report. The owner needs only those that are refused or have failed.
     fn take_report(&self, report: &mut CopyReport) {
-        let namespace = report.app.namespace.clone();
-        if report.app.name != plain::APP || report.transfer.is_some() || !self.leads(&namespace) {
+        let app = report.app.clone();
+        if !app.is_plain() || report.transfer.is_some() || !self.leads(&app.namespace) {
             return;
         }
         let objects = std::mem::take(&mut report.objects);
@@ -116,7 +123,7 @@ impl Reflector {
             .objects
             .extend(troubled.map(|(name, one)| (name.clone(), one.clone())));
         let mut all = self.reports.lock();
-        let own = all.entry(namespace.clone()).or_default();
+        let own = all.entry(app.clone()).or_default();
         let place = (report.node, report.backend.clone());
         if matches!(report.state, ReportedState::Deleting | ReportedState::Gone) {
             own.remove(&place);
@@ -126,12 +133,21 @@ impl Reflector {
             own.insert(place, Arc::new(CopyReport { objects, ..report }));
         }
         drop(all);
-        self.queue.add(namespace);
+        self.queue.add(app);
+    }
+}
+
+/// The Application that runs a plain object, or would run it.
+fn app_of(key: &str, entry: &Entry) -> AppKey {
+    let (namespace, name) = records::object_names(key);
+    match jobs::is_apart(key, entry) {
+        true => plain::app_of_job(&namespace, &name),
+        false => plain::app_of(&namespace),
     }
 }
 
 impl Reconciler for Reflector {
-    type Key = String;
+    type Key = AppKey;
     const NAME: &str = "reflector";
     const PREFIXES: &[&str] = &[records::OBJECTS, APPLICATIONS];
     const AT_ONCE: usize = 16;
@@ -142,8 +158,8 @@ impl Reconciler for Reflector {
 
     fn resync(&self, groups: &[GroupId]) {
         for group in groups.iter().filter(|group| self.catalog.leads(**group)) {
-            for (key, _) in self.catalog.list(*group, records::OBJECTS) {
-                self.queue.add(records::object_names(&key).0);
+            for (key, entry) in self.catalog.list(*group, records::OBJECTS) {
+                self.queue.add(app_of(&key, &entry));
             }
         }
     }
@@ -151,43 +167,42 @@ impl Reconciler for Reflector {
     fn elected(&self, groups: &[GroupId]) {
         self.reports
             .lock()
-            .retain(|namespace, _| self.leads(namespace));
+            .retain(|app, _| self.leads(&app.namespace));
         self.resync(groups);
     }
 
     fn changed(&self, batch: &Batch) {
         let is_led = self.catalog.leads(batch.group);
         for change in batch.changes.iter().filter(|_| is_led) {
-            let is_plain = change.key.starts_with(records::OBJECTS);
-            if is_plain || change.key.starts_with(APPLICATIONS) {
-                let (namespace, name) = records::object_names(&change.key);
-                if is_plain || name == plain::APP {
-                    self.queue.add(namespace);
-                }
+            if change.key.starts_with(records::OBJECTS) {
+                let newest = change.entry.as_ref().or(change.previous.as_ref());
+                self.queue.extend(newest.map(|entry| app_of(&change.key, entry)));
+            } else if change.key.starts_with(APPLICATIONS) {
+                self.queue.extend(records::app_of_key(&change.key).filter(AppKey::is_plain));
             }
         }
     }
 
-    async fn reconcile(&self, namespace: &String) -> anyhow::Result<Requeue> {
+    async fn reconcile(&self, app: &AppKey) -> anyhow::Result<Requeue> {
+        let namespace = &app.namespace;
         let stage = frozen::stage_of_objects(&self.catalog, namespace);
         if !self.leads(namespace) || stage.is_some_and(|stage| stage != Stage::TakingOver) {
             return Ok(Requeue::default());
         }
-        let (app, group) = (plain::app_of(namespace), self.group(namespace));
-        let (mut objects, mut revisions) = (Vec::new(), BTreeMap::new());
+        let (group, mut objects, mut revisions) = (self.group(namespace), Vec::new(), BTreeMap::new());
         let mut plurals = BTreeMap::new();
-        for plural in custom::plain_plurals(&self.catalog, group) {
-            let prefix = records::objects(&plural, namespace);
-            for (key, object, entry) in self.catalog.read_all(&prefix) {
-                plurals.extend(group_of(&object).map(|_| (kind_of(&object), plural.clone())));
+        for (plural, key, entry) in self.entries(app) {
+            if let Some(object) = catalog::parse::<Value>(&key, &entry) {
+                plurals.extend(group_of(&object).map(|_| (kind_of(&object), plural)));
                 revisions.insert(key, entry.modified);
                 objects.push(object);
             }
         }
-        let changes = self.changes(&app, &objects).map_err(anyhow::Error::msg)?;
+        let changes = self.changes(app, &objects).map_err(anyhow::Error::msg)?;
         let again = changes.again;
-        let operations = self.operations(&app, changes, &revisions, &plurals);
-        let rest = match operations.is_empty() {
+        let operations = self.operations(app, changes, &revisions, &plurals);
+        // The end of a Job makes way for the next one.
+        let rest = match operations.is_empty() || app.is_job() {
             true => IDLE_PAUSE,
             false => WRITE_PAUSE,
         };
@@ -215,17 +230,33 @@ impl Reconciler for Reflector {
 }
 
 impl Reflector {
+    /// The plain objects of an Application, each with its plural and its key.
+    fn entries(&self, app: &AppKey) -> Vec<(String, String, Entry)> {
+        let (group, mut all) = (self.group(&app.namespace), Vec::new());
+        if let Some(name) = app.job() {
+            let key = records::object_key(jobs::PLURAL, &app.namespace, &name);
+            all.extend(self.catalog.get(group, &key).map(|entry| (jobs::PLURAL.to_owned(), key, entry)));
+        } else {
+            for plural in custom::plain_plurals(&self.catalog, group) {
+                let entries = self.catalog.entries(&records::objects(&plural, &app.namespace));
+                all.extend(entries.into_iter().map(|(key, entry)| (plural.clone(), key, entry)));
+            }
+        }
+        all.retain(|(_, key, entry)| jobs::is_apart(key, entry) == app.is_job());
+        all
+    }
+
     fn changes(&self, app: &AppKey, objects: &[Value]) -> Result<Changes, String> {
         let found = self.catalog.find(&records::app_key(app).view())?;
         if found.is_none() {
-            self.reports.lock().remove(&app.namespace);
+            self.reports.lock().remove(app);
         }
         let Application {
             metadata,
             spec,
             status,
         } = found.map(|(app, _)| app).unwrap_or_default();
-        let reports = self.reports.lock().get(&app.namespace).cloned();
+        let reports = self.reports.lock().get(app).cloned();
         let mut reports = reports.unwrap_or_default();
         reports.retain(|_, report| metadata.uid == Some(report.uid));
         let members = self.catalog.members();
@@ -260,14 +291,36 @@ impl Reflector {
         let refused = objects
             .iter()
             .filter(|one| group_of(one).is_some() && is_refused(one));
+        let manifests = krake_workload::list(&spec["source"], "manifests");
+        // The Application may still be that of an earlier Job with the same name.
+        let job = objects.first().filter(|job| {
+            let mut sent = manifests.iter().filter_map(origin);
+            app.is_job() && sent.any(|(uid, _)| job["metadata"]["uid"] == uid)
+        });
+        let ends = [(&status.failed_jobs, Progress::Failed), (&status.completed_jobs, Progress::Succeeded)];
+        let end = ends.into_iter().find(|(jobs, _)| job.is_some() && !jobs.is_empty());
+        let failed = failed.filter(|_| job.is_some() || !app.is_job());
+        let reason = failed.as_ref().map(|one| one.reason.clone());
         let namespace = Namespace {
+            notes_sites: Feature::Batches.is_allowed(&self.catalog),
+            end: end.map(|(_, end)| end),
             serving: &custom::serving(&self.catalog, &Vec::from_iter(refused.map(kind_of))),
             unsuitable: &failed.map(|one| one.candidates).unwrap_or_default(),
             objects,
-            manifests: krake_workload::list(&spec["source"], "manifests"),
+            manifests,
             copies: &copies,
         };
-        Ok(reflect(namespace, now()))
+        let mut changes = reflect(namespace, now());
+        if app.is_job() {
+            // It is no problem that a Job waits for its turn.
+            let barred = job.zip(reason).filter(|_| status.no_site_admits);
+            changes.warnings = Vec::from_iter(barred.map(|(job, message)| Warning {
+                object: job.clone(),
+                reason: EventReason::NoSuitableSite,
+                message,
+            }));
+        }
+        Ok(changes)
     }
 
     /// `custom` has the plural of each custom kind among the objects.

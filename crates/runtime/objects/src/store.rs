@@ -835,7 +835,8 @@ impl Store for CatalogStore {
     }
 
     async fn create(&self, kind: &Kind, object: Value) -> Result<Arc<Value>, ApiError> {
-        self.put((kind, Writer::Client), object, None).await
+        let written = self.put((kind, Writer::Client), object, None).await?;
+        Ok(notes::hidden(&kind.plural, written))
     }
 
     async fn update(

@@ -394,14 +394,18 @@ fn put_placement(
     let app = &loaded.app.app;
     let metadata = loaded.placement.as_ref().map_or_else(
         || {
-            json!({
+            let mut metadata = json!({
                 "name": app.name,
                 "namespace": app.namespace,
                 "uid": uuid::Uuid::new_v4(),
                 "creationTimestamp": now().to_seconds_string(),
                 "ownerReferences": [{"apiVersion": "krake.dev/v1", "kind": "Application",
                     "name": app.name, "uid": loaded.app.uid, "controller": true}],
-            })
+            });
+            if app.is_job() {
+                metadata["labels"][krake_model::plain::JOB_LABEL] = "true".into();
+            }
+            metadata
         },
         |_| placement.metadata,
     );

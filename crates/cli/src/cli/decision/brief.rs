@@ -15,7 +15,7 @@ const WIDTH: usize = 80;
 const INDENT: usize = 12;
 
 /// A paragraph after a label. A command stays on one line, so that it can be pasted.
-fn paragraph(label: &str, text: &str) -> String {
+pub(super) fn paragraph(label: &str, text: &str) -> String {
     let (mut out, mut is_quoted) = (label.to_owned(), false);
     let mut column = label.chars().count();
     let words = text.split(|c| {

@@ -337,6 +337,7 @@ pub(super) async fn finish(
 ) -> Outcome {
     let deadline = Deadline::new(timeout, TIMEOUT);
     let path = Resource::applications().collection(None);
+    let path = crate::client::with_query(&path, krake_model::plain::WITH_JOBS);
     let (apps, mut watch) = match session.client.watch(&path, false).await {
         Err(error) if error.is_forbidden() => (of_operator(session, sites).await?, None),
         all => all.map(|(listing, watch)| (listing.items, Some(watch)))?,

@@ -43,12 +43,13 @@ pub fn hold(class: Class, object: &Value, options: &Value) -> Result<Hold, ApiEr
     }
 }
 
-/// The name of an application in a namespace, other than the one that runs its plain objects.
+/// The name of an application in a namespace, other than those that run its plain objects.
 fn application_in(catalog: &Catalog, namespace: &str) -> Option<String> {
     let prefix = format!("applications/{namespace}/");
     let groups = catalog.shard_groups().into_iter();
     let all = groups.flat_map(|group| catalog.list(group, &prefix));
-    let mut names = all.map(|(key, _)| records::object_names(&key).1);
+    let names = all.map(|(key, _)| records::object_names(&key).1);
+    let mut names = names.filter(|name| !name.starts_with(krake_model::plain::JOB_PREFIX));
     names.find(|name| name != APP || !stored::has_application(catalog, namespace))
 }
 

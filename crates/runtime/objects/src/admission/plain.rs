@@ -1,13 +1,15 @@
 //! Checks and completes the plain objects that clients write, and the Application that runs them.
 
 use krake_kube_api::{ApiError, Cause, Kind};
-use krake_model::ApplicationSpec;
 use krake_model::ids::is_dns_label;
 use krake_model::plain::{APP, app_of};
+use krake_model::{AppKey, ApplicationSpec};
 use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::kinds::{manifests_of, resource};
+use krake_node_catalog::level::Feature;
 use krake_node_catalog::records;
 use krake_node_federation::federation::Federation;
+use krake_plain::batch::choice;
 use krake_plain::{bundle, derived, is_composed, is_deleted};
 use krake_spec::{Defaults, resolve};
 use krake_workload::{shipped, title};
@@ -59,8 +61,8 @@ fn check_namespace(catalog: &Catalog, namespace: &str) -> Result<(), ApiError> {
     Err(ApiError::forbidden(why))
 }
 
-fn keep_annotations(old: Option<&Value>, object: &mut Value) {
-    for key in OURS {
+fn keep_annotations(keys: &[&str], old: Option<&Value>, object: &mut Value) {
+    for &key in keys {
         if let Some(kept) = old.and_then(|old| old["metadata"]["annotations"].get(key)) {
             object["metadata"]["annotations"][key] = kept.clone();
         } else if let Some(Value::Object(all)) = object.pointer_mut("/metadata/annotations") {
@@ -112,7 +114,14 @@ pub(super) fn schema(catalog: &Catalog, write: &mut Write<'_>) -> Result<(), Api
     if write.class() == Class::Plain {
         krake_kube_kinds::admit(write.kind, write.old, write.object)?;
     }
-    keep_annotations(write.old, write.object);
+    keep_annotations(&OURS, write.old, write.object);
+    if write.is_job() {
+        keep_annotations(&[shipped::PLACED, shipped::SITE], write.old, write.object);
+        // A Job that was read in a list has this label.
+        if let Some(Value::Object(labels)) = write.object.pointer_mut("/metadata/labels") {
+            labels.remove(shipped::SITE);
+        }
+    }
     Ok(())
 }
 
@@ -125,7 +134,25 @@ pub(super) fn as_applications(settings: &ApplicationSpec, write: &Write<'_>) -> 
     })
 }
 
+impl Write<'_> {
+    pub(super) fn is_job(&self) -> bool {
+        self.class() == Class::Plain && self.kind.kind == "Job"
+    }
+}
+
 impl Checks {
+    /// Notes in a new Job whether it must stay with its namespace.
+    pub(super) fn note_job(&self, write: &mut Write<'_>) {
+        let (catalog, seals) = (self.catalog(), &self.federation.seals);
+        if write.is_job()
+            && write.old.is_none()
+            && Feature::Batches.is_allowed(catalog)
+            && seals.holders(catalog, write.namespace()).is_none()
+        {
+            choice::first(write.object).note(write.object);
+        }
+    }
+
     /// Checks a plain object as a manifest of its Application.
     pub(super) fn plain_contents(&self, write: &Write<'_>) -> Result<(), ApiError> {
         let (federation, catalog) = (&self.federation, self.catalog());
@@ -178,6 +205,15 @@ pub(crate) fn application(
         let why = "cannot be added or removed: create another Application";
         return refuse("spec.source.namespace", why.to_owned());
     }
+    if let Some(job) = AppKey::new(namespace, name).job().filter(|_| old.is_some()) {
+        let why = format!(
+            "follows the Job {job} and the policy of the Application {APP}: change one of these"
+        );
+        return match old.is_some_and(|old| old["spec"] == object["spec"]) {
+            true => Ok(()),
+            false => refuse("spec", why),
+        };
+    }
     if is_composed(object) {
         let (given, kept) = (manifests_of(object), old.map_or(&[][..], manifests_of));
         if name != APP {
@@ -216,8 +252,13 @@ pub(crate) fn application(
 
 /// Refuses to delete an Application that still has plain objects to run.
 pub(crate) fn check_deletion(catalog: &Catalog, application: &Value) -> Result<(), ApiError> {
-    let namespace = names(application).0;
+    let (namespace, name) = names(application);
     let is_needed = is_composed(application) && !is_deleted(application);
+    if let Some(job) = AppKey::new(namespace, name).job().filter(|_| is_needed) {
+        return Err(ApiError::forbidden(format!(
+            "this Application runs a plain Job, and goes with it: kubectl delete job {job} -n {namespace}"
+        )));
+    }
     match is_needed
         .then(|| stored::example(catalog, namespace))
         .flatten()

@@ -3,20 +3,48 @@
 //! A write is checked against the objects that exist, so writes at the same time can exceed a limit
 //! together. The composer then holds them back from the sites.
 
+use std::collections::BTreeSet;
+
+use krake_consensus::Entry;
 use krake_kube_api::ApiError;
-use krake_model::plain::app_of;
+use krake_model::plain::{JOB_PREFIX, app_of};
 use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::kinds::resource;
-use krake_node_catalog::records;
+use krake_node_catalog::{records, shares};
+use krake_plain::batch::{JOBS_BYTES_MAX, JOBS_MAX, Placed};
 use krake_plain::bundle::{self, BYTES_MAX, STORED_BYTES_MAX};
 use krake_spec::PLAIN_OBJECTS_MAX;
-use serde_json::json;
+use krake_workload::shipped::{manifest_of, origin};
+use krake_workload::title;
+use serde_json::{Value, json};
 
 use super::Write;
 use crate::admission::contents;
-use crate::plain::stored;
+use crate::plain::{jobs, stored};
 use crate::quota::Quotas;
 use crate::store::read_error;
+
+/// Why a Job is beyond the limits for all Jobs of its namespace, or could never start.
+fn job_refusal(catalog: &Catalog, quotas: &Quotas, write: &Write<'_>, key: &str) -> Option<String> {
+    let (namespace, manifest) = (write.namespace(), manifest_of(write.object));
+    let (entries, own) = (jobs::entries(catalog, namespace), write.object.to_string().len());
+    let others = entries.iter().filter(|(other, _)| other != key);
+    let bytes = own + others.map(|(_, entry)| entry.value.len()).sum::<usize>();
+    let grows = write.old.is_none_or(|old| shares::grows(Some(old), write.object));
+    let advice = format!(
+        "delete some (kubectl delete jobs -n {namespace} --field-selector status.succeeded=1), set ttlSecondsAfterFinished, or use another namespace"
+    );
+    if write.old.is_none() && entries.len() >= JOBS_MAX {
+        return Some(format!("a namespace has at most {JOBS_MAX} Jobs, finished ones included: {advice}"));
+    } else if grows && bytes > JOBS_BYTES_MAX {
+        return Some(format!("the Jobs of the namespace would have {bytes} bytes, the limit is {JOBS_BYTES_MAX}: {advice}"));
+    } else if grows && own > BYTES_MAX {
+        return Some(format!("it has {own} bytes, the limit is {BYTES_MAX}: put large files into an image"));
+    }
+    let alone = json!({"metadata": {"name": JOB_PREFIX}, "spec": {"source": {"namespace": {}, "manifests": [manifest]}}});
+    let is_changed = write.old.is_none_or(|old| old["spec"] != write.object["spec"]);
+    quotas.refusal_by_itself(namespace, &alone).filter(|_| is_changed)
+}
 
 /// Refuses an object with which its namespace would grow beyond a limit.
 pub(super) async fn check(
@@ -35,14 +63,28 @@ pub(super) async fn check(
         read.map_err(|error| read_error(&error))?;
     }
     let key = records::object_key(&resource(kind), namespace, name);
-    let entries = stored::written(catalog, namespace);
-    let own = entries.iter().position(|(other, _)| *other == key);
-    let before: usize = entries.iter().map(|(_, entry)| entry.value.len()).sum();
-    let after = before - own.map_or(0, |at| entries[at].1.value.len()) + object.to_string().len();
     let refuse = |why: String| {
         let text = format!("{} {name:?} is forbidden: {why}", kind.plural);
         Err(ApiError::forbidden(text).about(&kind.group, &kind.plural, name))
     };
+    let entry = write.is_job().then(|| catalog.get(catalog.group_of(&app), &key)).flatten();
+    let placed = Placed::of(object).or_else(|| jobs::placed(&key, entry.as_ref()?));
+    if let Some(placed) = placed.filter(|_| write.is_job()) {
+        job_refusal(catalog, quotas, write, &key).map_or(Ok(()), refuse)?;
+        // Such a Job waits until its namespace has the capacity for it.
+        if placed.is_apart() || write.old.is_none() {
+            return Ok(());
+        }
+    }
+    let mut entries = stored::written(catalog, namespace);
+    entries.retain(|(key, entry)| !jobs::is_apart(key, entry));
+    let own = entries.iter().position(|(other, _)| *other == key);
+    let size = |(key, entry): &(String, Entry)| match jobs::placed(key, entry) {
+        Some(_) => 0,
+        None => entry.value.len(),
+    };
+    let before: usize = entries.iter().map(size).sum();
+    let after = before - own.map_or(0, |at| size(&entries[at])) + object.to_string().len();
     if after > before.max(STORED_BYTES_MAX) {
         return refuse(format!(
             "the namespace would store {after} bytes with Helm's releases, the limit is {STORED_BYTES_MAX}: keep fewer releases (helm upgrade --history-max), or use another namespace"
@@ -50,7 +92,8 @@ pub(super) async fn check(
     }
     let unread = |error: records::RecordError| ApiError::internal(error.to_string());
     let rights = || stored::rights(catalog, namespace).map_err(unread);
-    let is_small = after <= BYTES_MAX
+    let all: usize = entries.iter().map(|(_, entry)| entry.value.len()).sum();
+    let is_small = all - before + after <= BYTES_MAX
         && settings["overrides"].is_null()
         && (own.is_some() || entries.len() + rights()?.len() < PLAIN_OBJECTS_MAX);
     if !bundle::is_sent(object) || (is_small && !has_quota) {
@@ -58,8 +101,13 @@ pub(super) async fn check(
     }
     let mut objects = stored::parse(&entries).map_err(unread)?;
     let sent = stored::application(catalog, namespace).unwrap_or_default();
-    let old = bundle::of(&objects, krake_node_catalog::kinds::manifests_of(&sent));
-    match own {
+    let manifests = krake_node_catalog::kinds::manifests_of(&sent);
+    let uids = BTreeSet::from_iter(manifests.iter().filter_map(|one| Some(origin(one)?.0)));
+    let is_own = |one: &Value| own.is_some() && one["metadata"]["uid"] == object["metadata"]["uid"];
+    let is_sent = |one: &Value| one["metadata"]["uid"].as_str().is_some_and(|uid| uids.contains(uid));
+    objects.retain(|one| Placed::of(one).is_none() || is_sent(one) || is_own(one));
+    let old = bundle::of(&objects, manifests);
+    match objects.iter().position(|one| is_own(one) || title(one) == title(object) && one["apiVersion"] == object["apiVersion"]) {
         Some(at) => objects[at] = object.clone(),
         None => objects.push(object.clone()),
     }

@@ -64,7 +64,7 @@ impl Rules<'_> {
         let (namespace, name) = (text("/metadata/namespace"), text("/metadata/name"));
         let mut causes = Vec::new();
         for (field, value) in [("metadata.name", &name), ("metadata.namespace", &namespace)] {
-            if !is_dns_label(value) {
+            if !is_dns_label(value) && old.is_none() {
                 // kubectl prints this to a terminal unchanged, so control characters are escaped.
                 causes.push(Cause::new(field.to_owned(), format!(
                     "`{}` must be 1 to 63 lower-case letters, digits and `-`, with a letter or digit at both ends",

@@ -2,7 +2,7 @@
 //! In a sealed namespace each holder does that instead, because the result needs a signature.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -21,6 +21,7 @@ use krake_node_catalog::sealed::{Holding, Seals};
 use krake_node_catalog::{custom, frozen};
 use krake_node_federation::federation::Federation;
 use krake_owner::status::EventDraft;
+use krake_plain::batch::{Placed, choice};
 use krake_plain::compose::{self, Contents, Step};
 use krake_plain::{bundle, is_deleted};
 use krake_spec::{MANIFEST_BYTES_MAX, PLAIN_OBJECTS_MAX};
@@ -28,10 +29,11 @@ use krake_workload::custom::OPTIONAL;
 use krake_workload::possible::Content;
 use krake_workload::restricted;
 use krake_workload::shipped::manifest_of;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::{sealed, stored};
+use super::{choosing, dispatcher, jobs, sealed, stored};
 use crate::store::restored::why_unverified;
 use crate::store::{CatalogStore, Writer};
 
@@ -51,24 +53,33 @@ struct Composer {
     catalog: Catalog,
     seals: Arc<Seals>,
     store: Arc<CatalogStore>,
-    applications: Kind,
+    federation: Federation,
+    /// When an object of each namespace with undecided Jobs has last changed.
+    changed_at: Mutex<BTreeMap<String, Instant>>,
     queue: Queue<String>,
 }
 
-/// Starts the controller.
+/// Starts the controller, and the one for Jobs that are placed by themselves.
 pub fn start(federation: &Federation, store: &Arc<CatalogStore>) {
     let composer = Arc::new(Composer {
         catalog: federation.catalog.clone(),
         seals: Arc::clone(&federation.seals),
         store: Arc::clone(store),
-        applications: kinds::application(),
+        federation: federation.clone(),
+        changed_at: Mutex::default(),
         queue: Queue::default(),
     });
     controller::start(&federation.catalog, &composer);
+    dispatcher::start(federation, store);
 }
 
 /// Whether a change of a plain object is more than a new status.
 fn affects_sites(change: &Change) -> bool {
+    let mut versions = change.previous.iter().chain(&change.entry);
+    if versions.all(|entry| jobs::is_apart(&change.key, entry)) {
+        // The first such Job creates the Application, and the last one may end it.
+        return change.previous.is_none() || change.entry.is_none();
+    }
     let sent = |entry: &Entry| {
         let object: Value = catalog::parse(&change.key, entry)?;
         Some(bundle::is_sent(&object).then(|| manifest_of(&object)))
@@ -133,6 +144,12 @@ impl Reconciler for Composer {
                 || (key.starts_with(records::WHOLES) && name == APP)
                 || (records::is_written(key) && affects_sites(change))
             {
+                let note = change.entry.as_ref().and_then(|entry| jobs::placed(key, entry));
+                let mut changed_at = self.changed_at.lock();
+                let is_written = change.entry.is_some() && (note.is_none() || change.previous.is_none());
+                if note == Some(Placed::Undecided) || is_written && changed_at.contains_key(&namespace) {
+                    changed_at.insert(namespace.clone(), Instant::now());
+                }
                 self.enqueue(namespace, QUIET);
             }
         }
@@ -143,10 +160,14 @@ impl Reconciler for Composer {
     }
 
     async fn reconcile(&self, namespace: &String) -> anyhow::Result<Requeue> {
+        let mut again = None;
         if self.leads(namespace) || self.holding(namespace).is_some() {
-            self.sync(namespace).await?;
+            again = self.sync(namespace).await?;
         }
-        Ok(Requeue::default())
+        if again.is_none() {
+            self.changed_at.lock().retain(|other, at| other != namespace || at.elapsed() < QUIET);
+        }
+        Ok(again.into())
     }
 }
 
@@ -194,7 +215,8 @@ impl Composer {
         }
     }
 
-    async fn sync(&self, namespace: &str) -> anyhow::Result<()> {
+    /// Returns when Jobs that wait are checked again.
+    async fn sync(&self, namespace: &str) -> anyhow::Result<Option<Duration>> {
         let catalog = &self.catalog;
         // A frozen namespace may have only some of its objects.
         let is_frozen = || frozen::stage_of_objects(catalog, namespace).is_some();
@@ -203,7 +225,7 @@ impl Composer {
         let application = self.seals.read(catalog, &app, |one| {
             one.application().map(Option::<&_>::cloned)
         });
-        let entries = stored::written(catalog, namespace);
+        let mut entries = stored::written(catalog, namespace);
         anyhow::ensure!(!is_frozen(), "the namespace is frozen");
         let mut is_ending = stored::is_ending(catalog, namespace);
         if is_ending {
@@ -214,10 +236,12 @@ impl Composer {
         }
         // A deletion needs no signature: it stops the copies, and they keep their volumes.
         if !is_ending && self.seals.holders(catalog, namespace).is_some() {
-            return self.sync_sealed(namespace).await;
+            return self.sync_sealed(namespace).await.map(|()| None);
         } else if !self.leads(namespace) {
-            return Ok(());
+            return Ok(None);
         }
+        let apart = entries.extract_if(.., |(key, entry)| !is_ending && jobs::is_apart(key, entry));
+        let mut apart = Vec::from_iter(apart);
         let mut contents = Contents {
             objects: stored::parse(&entries)?,
             rights: stored::rights(catalog, namespace)?,
@@ -226,6 +250,7 @@ impl Composer {
             } else {
                 application?
             },
+            has_other_jobs: !apart.is_empty(),
             is_deleted: is_ending,
         };
         if contents.is_deleted {
@@ -235,11 +260,42 @@ impl Composer {
             let mut deletions = deletions.collect::<Result<Vec<_>, _>>()?;
             deletions.extend(sealed::rights(catalog, namespace).iter().map(removal));
             if !deletions.is_empty() {
-                return self.propose(namespace, &deletions).await;
+                return self.propose(namespace, &deletions).await.map(|()| None);
             }
         }
         mark_optional(catalog, &entries, &mut contents.objects);
-        self.compose(namespace, &contents, None).await
+        apart.retain(|(key, entry)| jobs::placed(key, entry) == Some(Placed::Undecided));
+        let last = self.changed_at.lock().get(namespace).copied();
+        let left = last.map_or(Duration::ZERO, |at| QUIET.saturating_sub(at.elapsed()));
+        let choices = choosing::choose(&self.federation, (namespace, &contents), &apart, left.is_zero())?;
+        // A Job that has changed meanwhile must not hold back the other objects.
+        let noted = self.propose(namespace, &choices.notes).await;
+        if noted.is_ok() {
+            contents.objects.extend(choices.staying);
+        }
+        let is_full = self.leave_out_jobs(namespace, &mut contents);
+        self.compose(namespace, &contents, None).await?;
+        noted?;
+        let undecided = (apart.len() > choices.notes.len()).then(|| left.max(QUIET / 2));
+        Ok(undecided.or(is_full.then_some(WAIT_MAX)))
+    }
+
+    /// Leaves out the Jobs for which the Application has no capacity. Returns whether some wait.
+    fn leave_out_jobs(&self, namespace: &str, contents: &mut Contents) -> bool {
+        let (quotas, old) = (&self.store.quotas, contents.application.as_ref().unwrap_or(&Value::Null));
+        let has_quota = quotas.apply_to(namespace);
+        let is_within_quota = |manifests: &[Value]| {
+            let refusal = || {
+                let mut new = old.clone();
+                new["spec"]["source"] = json!({"namespace": {}, "manifests": manifests});
+                quotas.refusal(&app_of(namespace), &new)
+            };
+            !has_quota || refusal().is_none()
+        };
+        let (count, most) = (contents.objects.len(), PLAIN_OBJECTS_MAX.saturating_sub(contents.rights.len()));
+        let waits = choice::leave_out(&mut contents.objects, manifests_of(old), most, is_within_quota);
+        contents.has_other_jobs |= contents.objects.len() < count;
+        waits
     }
 
     async fn sync_sealed(&self, namespace: &str) -> anyhow::Result<()> {
@@ -273,21 +329,19 @@ impl Composer {
         }
         match compose::next(namespace, contents, &now().to_seconds_string()) {
             Step::Nothing => Ok(()),
-            Step::Create(mut new) => {
-                new["metadata"]["uid"] = json!(uuid::Uuid::new_v4());
-                new["metadata"]["finalizers"] = json!([FINALIZER]);
+            Step::Create(new) => {
                 // Without manifests it keeps every limit, and can show why they are held back.
                 let mut empty = new.clone();
                 empty["spec"]["source"]["manifests"] = json!([]);
-                let written = self.write(new, None, holding).await;
+                let written = write_application(&self.store, new, None, holding).await;
                 if written.as_ref().is_err_and(is_held_back) {
-                    self.write(empty, None, holding).await?;
+                    write_application(&self.store, empty, None, holding).await?;
                 }
                 Ok(written?)
             }
             Step::Update(new) => {
                 let old = contents.application.as_ref();
-                let written = self.write(new, old, holding).await;
+                let written = write_application(&self.store, new, old, holding).await;
                 if let (Err(error), Some(old)) = (&written, old)
                     && is_held_back(error)
                 {
@@ -296,36 +350,6 @@ impl Composer {
                 Ok(written?)
             }
         }
-    }
-
-    /// Stores the Application as a client would, so with its history and within its quotas.
-    async fn write(
-        &self,
-        mut new: Value,
-        old: Option<&Value>,
-        holding: Option<&Holding>,
-    ) -> Result<(), ApiError> {
-        let (count, bytes) = (manifests_of(&new).len(), Content::of(&new).bytes());
-        if count > PLAIN_OBJECTS_MAX || bytes > MANIFEST_BYTES_MAX {
-            return Err(ApiError::forbidden(format!(
-                "the namespace has {count} objects with {bytes} bytes, which is too much: delete some"
-            )));
-        }
-        if old.is_none_or(|old| old["spec"] != new["spec"]) {
-            new["metadata"]["annotations"][CHANGED_BY] = USER.into();
-        }
-        restricted::note_earlier(old.unwrap_or(&Value::Null), &mut new, || None);
-        let replaces = old.map(|old| Revision::from_number(revision_of(old)));
-        let (store, kind) = (&self.store, &self.applications);
-        let written = match holding {
-            Some(own) => {
-                store
-                    .put_signed((own, kind, Writer::Composer), new, (replaces, None))
-                    .await
-            }
-            None => store.put((kind, Writer::Composer), new, replaces).await,
-        };
-        written.map(drop)
     }
 
     /// Says in an event why the sites do not get the newest objects.
@@ -355,6 +379,37 @@ impl Composer {
         }
         Ok(())
     }
+}
+
+/// Stores an Application of plain objects as a client would, so with its history and within its
+/// quotas.
+pub(super) async fn write_application(
+    store: &CatalogStore,
+    mut new: Value,
+    old: Option<&Value>,
+    holding: Option<&Holding>,
+) -> Result<(), ApiError> {
+    static KIND: LazyLock<Kind> = LazyLock::new(kinds::application);
+    let (count, bytes) = (manifests_of(&new).len(), Content::of(&new).bytes());
+    if count > PLAIN_OBJECTS_MAX || bytes > MANIFEST_BYTES_MAX {
+        return Err(ApiError::forbidden(format!(
+            "the namespace has {count} objects with {bytes} bytes, which is too much: delete some"
+        )));
+    }
+    if old.is_none() {
+        new["metadata"]["uid"] = json!(uuid::Uuid::new_v4());
+        new["metadata"]["finalizers"] = json!([FINALIZER]);
+    }
+    if old.is_none_or(|old| old["spec"] != new["spec"]) {
+        new["metadata"]["annotations"][CHANGED_BY] = USER.into();
+    }
+    restricted::note_earlier(old.unwrap_or(&Value::Null), &mut new, || None);
+    let replaces = old.map(|old| Revision::from_number(revision_of(old)));
+    let written = match holding {
+        Some(own) => store.put_signed((own, &KIND, Writer::Composer), new, (replaces, None)).await,
+        None => store.put((&KIND, Writer::Composer), new, replaces).await,
+    };
+    written.map(drop)
 }
 
 /// Passes the annotation of optional kinds on to their objects. Sites never get a definition.

@@ -3,8 +3,8 @@
 use krake_consensus::Entry;
 use krake_kube_api::store::set_revision;
 use krake_model::application::WholeNamespace;
-use krake_model::plain::{KINDS, PlainKind, app_of};
-use krake_model::{ApplicationSpec, GroupId};
+use krake_model::plain::{JOB_PREFIX, KINDS, PlainKind, app_of};
+use krake_model::{AppKey, ApplicationSpec, GroupId};
 use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::custom;
 use krake_node_catalog::kinds::access::{ROLE_BINDINGS, ROLES};
@@ -56,10 +56,20 @@ pub(crate) fn rights(catalog: &Catalog, namespace: &str) -> Result<Vec<Value>, R
 
 /// The Application with the name of the one that runs the plain objects.
 pub(crate) fn application(catalog: &Catalog, namespace: &str) -> Option<Value> {
-    let app = app_of(namespace);
-    let (mut object, entry) = catalog.read(&records::app_key(&app))?;
+    application_named(catalog, &app_of(namespace))
+}
+
+/// An Application with its revision.
+pub(crate) fn application_named(catalog: &Catalog, app: &AppKey) -> Option<Value> {
+    let (mut object, entry) = catalog.read(&records::app_key(app))?;
     set_revision(&mut object, entry.modified.number());
     Some(object)
+}
+
+/// The key of one Application that runs a Job of a namespace.
+pub(crate) fn job_application(catalog: &Catalog, namespace: &str) -> Option<String> {
+    let prefix = records::object_key("applications", namespace, JOB_PREFIX);
+    catalog.next_key(catalog.group_of(&app_of(namespace)), &prefix, None)
 }
 
 /// The spec of that Application, as the only field of an object. Its manifests are skipped, because
@@ -120,5 +130,5 @@ pub(crate) fn has_application(catalog: &Catalog, namespace: &str) -> bool {
 
 /// Whether a namespace has plain objects, or their Application.
 pub(crate) fn has_any(catalog: &Catalog, namespace: &str) -> bool {
-    example(catalog, namespace).is_some() || has_application(catalog, namespace)
+    example(catalog, namespace).is_some() || has_application(catalog, namespace) || job_application(catalog, namespace).is_some()
 }

@@ -1,26 +1,28 @@
-//! Hides from clients which fields of a plain object show the values of a site.
+//! Hides from clients which fields of a plain object show the values of a site, and where a Job runs.
 //!
-//! The catalog has that note in an annotation. Terraform would plan to remove it on every run.
+//! The catalog has these notes in annotations. Terraform would plan to remove them on every run.
 
 use std::sync::Arc;
 
 use krake_kube_api::Kind;
 use krake_model::GroupId;
 use krake_node_catalog::records::{Home, Key};
-use krake_workload::shipped::ASSIGNED;
+use krake_workload::shipped::{ASSIGNED, PLACED, SITE};
 use serde_json::Value;
 
 use super::CatalogStore;
 
-/// The kinds whose objects can have the note.
+/// The annotations that are notes.
+const NOTES: [&str; 3] = [ASSIGNED, PLACED, SITE];
+/// The kinds whose objects can have notes.
 const NOTED: [&str; 3] = ["jobs", "persistentvolumeclaims", "services"];
 
-/// Removes the note from an object that a client gets.
+/// Removes the notes from an object that a client gets.
 pub fn hide(plural: &str, object: &mut Value) {
     if NOTED.contains(&plural)
         && let Some(Value::Object(metadata)) = object.get_mut("metadata")
         && let Some(Value::Object(all)) = metadata.get_mut("annotations")
-        && all.remove(ASSIGNED).is_some()
+        && NOTES.iter().filter_map(|note| all.remove(*note)).count() > 0
         && all.is_empty()
     {
         metadata.remove("annotations");
@@ -36,20 +38,22 @@ pub(super) fn hidden(plural: &str, mut object: Arc<Value>) -> Arc<Value> {
 }
 
 impl CatalogStore {
-    /// Gives a client's version of an object the note of the stored one. If that is another version
+    /// Gives a client's version of an object the notes of the stored one. If that is another version
     /// than the client has read, its write fails anyway.
     pub(super) fn restore_note(&self, kind: &Kind, group: GroupId, key: &str, object: &mut Value) {
         if !NOTED.contains(&kind.plural.as_str()) {
             return;
         }
-        let note = |stored: &Value| stored["metadata"]["annotations"].get(ASSIGNED).cloned();
+        let note = |stored: &Value| stored["metadata"]["annotations"].clone();
         let found = match self.ahead.get(&self.catalog, key) {
-            Some(written) => note(&written),
+            Some(written) => Some(note(&written)),
             None => (self.catalog.read(&Key::new(Home::Group(group), key)))
-                .and_then(|(stored, _)| note(&stored)),
+                .map(|(stored, _)| note(&stored)),
         };
-        if let Some(found) = found {
-            object["metadata"]["annotations"][ASSIGNED] = found;
+        for key in NOTES {
+            if let Some(note) = found.as_ref().and_then(|all| all.get(key)) {
+                object["metadata"]["annotations"][key] = note.clone();
+            }
         }
     }
 }

@@ -20,6 +20,7 @@ use krake_node_catalog::kinds::access::{ROLE_BINDINGS, ROLES};
 use krake_node_catalog::kinds::manifests_of;
 use krake_node_catalog::records::{self, Assigned};
 use krake_node_federation::audit;
+use krake_node_objects::plain::jobs;
 use krake_plain::adoption::{binds, handed_back, is_of_helm};
 use krake_plain::rights::is_for_accounts;
 use krake_plain::{bundle, is_deleted};
@@ -163,6 +164,15 @@ impl Adoptions {
             behind,
         );
         (plan.obstacles).extend(here.iter().filter_map(|app| app.obstacle(&freeze.target)));
+        let catalog = &self.federation.catalog;
+        let open = jobs::entries(catalog, namespace).into_iter().find(|(key, entry)| {
+            let job = || krake_node_catalog::catalog::parse(key, entry).unwrap_or_default();
+            jobs::is_apart(key, entry) && !krake_workload::shipped::has_ended(&job())
+        });
+        plan.obstacles.extend(open.map(|(key, _)| {
+            let name = records::object_names(&key).1;
+            format!("Job {name} is placed by itself, and has not ended: wait for such Jobs, or delete them")
+        }));
         if plan.obstacles.is_empty() {
             plan.obstacles = strays(namespace, &freeze, backend).await?;
         }

@@ -13,6 +13,7 @@ use krake_node_catalog::kinds::access::APP_LABEL;
 use krake_node_catalog::{catalog, records};
 use krake_node_objects::store::{derived, notes, sealed};
 use krake_plain::owners::Owners;
+use krake_workload::shipped::SITE;
 use parking_lot::Mutex;
 use serde_json::Value;
 
@@ -100,6 +101,10 @@ impl Mirror {
         };
         let mut all = Vec::from_iter(all.filter_map(read));
         for object in &mut all {
+            // Like the Jobs of CronJobs, a plain one shows its site in a label.
+            if let Some(site) = object["metadata"]["annotations"].get(SITE).cloned() {
+                object["metadata"]["labels"][SITE] = site;
+            }
             notes::hide(&kind.plural, object);
         }
         all

@@ -1,6 +1,6 @@
 //! Finds the sites that have dependents of a namespace, and sends requests to them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -12,6 +12,7 @@ use krake_model::NodeId;
 use krake_node_catalog::records::{self, Home, Prefix};
 use krake_node_catalog::volumes;
 use krake_node_federation::federation::Federation;
+use krake_node_objects::plain::jobs;
 use krake_owner::world::{Liveness, World as _};
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -48,14 +49,22 @@ impl Sites {
             .collect()
     }
 
-    /// The sites that may have dependents of a kind. Claims outlast their applications.
+    /// The sites that may have dependents of a kind. Claims outlast their applications, and so do the
+    /// pods of Jobs.
     pub(super) fn having(
         &self,
         kind: DependentKind,
         namespace: Option<&str>,
     ) -> BTreeMap<NodeId, String> {
         let (catalog, mut sites) = (&self.federation.catalog, self.running(namespace));
-        if kind == DependentKind::Claim {
+        if kind == DependentKind::Pod {
+            let prefix = records::object_key(jobs::PLURAL, namespace.unwrap_or_default(), "");
+            let groups = catalog.shard_groups().into_iter();
+            let all = Vec::from_iter(groups.flat_map(|group| catalog.list(group, &prefix)));
+            let used = BTreeSet::from_iter(all.iter().filter_map(|(_, entry)| jobs::site(entry)));
+            let members = catalog.members().into_iter().map(|one| (one.node, one.site.name));
+            sites.extend(members.filter(|(_, site)| used.contains(&**site)));
+        } else if kind == DependentKind::Claim {
             let prefix = records::object_key(volumes::PLURAL, namespace.unwrap_or_default(), "");
             let groups = catalog.shard_groups().into_iter();
             let kept = groups.flat_map(|group| {

@@ -1,0 +1,267 @@
+//! Whether a Job stays with its namespace, and when one that stays gets into its Application.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use krake_model::Resources;
+use krake_model::jobs::WITH_NAMESPACE;
+use krake_workload::custom::{group_of, is_optional, qualified_kind};
+use krake_workload::data::mounted_by;
+use krake_workload::hooks::HOOK;
+use krake_workload::pods::pods_of;
+use krake_workload::requests::Requests;
+use krake_workload::shipped::{has_ended, manifest_of, origin};
+use krake_workload::{list, title};
+use serde_json::Value;
+
+use super::{Placed, Tie, USED_BYTES_MAX, uses};
+use crate::bundle;
+
+/// The sources of volumes that are the same at every site.
+const PORTABLE: [&str; 8] = [
+    "configMap",
+    "downwardAPI",
+    "emptyDir",
+    "ephemeral",
+    "image",
+    "name",
+    "projected",
+    "secret",
+];
+/// How many Jobs a quota may refuse before the rest is not tried. Each try reads all manifests.
+const REFUSALS_MAX: usize = 3;
+
+fn stays(tie: Tie, subject: impl Into<String>) -> Placed {
+    Placed::Stays(tie, subject.into())
+}
+
+/// The note of a new Job, by its own content.
+pub fn first(job: &Value) -> Placed {
+    let (metadata, pod) = (&job["metadata"], &job["spec"]["template"]["spec"]);
+    let annotations = &metadata["annotations"];
+    let is_local = |volume: &&Value| {
+        let mut sources = volume.as_object().into_iter().flatten();
+        sources.any(|(key, _)| !PORTABLE.contains(&key.as_str()))
+    };
+    let mut owners = list(metadata, "ownerReferences").iter();
+    if annotations[WITH_NAMESPACE] == "true" {
+        stays(Tie::Annotation, WITH_NAMESPACE)
+    } else if annotations[HOOK].is_string() {
+        stays(Tie::Hook, "")
+    } else if owners.any(|owner| owner["kind"] == "CronJob")
+        || annotations["cronjob.kubernetes.io/instantiate"].is_string()
+    {
+        stays(Tie::CronJob, "")
+    } else if let Some(claim) = mounted_by(pod).next() {
+        stays(Tie::Claim, claim)
+    } else if let Some(volume) = list(pod, "volumes").iter().find(is_local) {
+        stays(Tie::Storage, volume["name"].as_str().unwrap_or_default())
+    } else if pod["nodeName"].as_str().is_some_and(|name| !name.is_empty()) {
+        stays(Tie::Node, "")
+    } else {
+        Placed::Undecided
+    }
+}
+
+/// What a site has free, by its report.
+#[derive(Clone, Debug, Default)]
+pub struct Free {
+    /// All Kubernetes nodes together.
+    pub all: Resources,
+    /// The most on one of them.
+    pub largest: Resources,
+    /// Other resources, such as GPUs.
+    pub others: BTreeMap<String, u64>,
+}
+
+impl Free {
+    /// Takes the capacity for a Job, if it is certain to be there.
+    fn take(&mut self, job: &Value) -> bool {
+        let Ok(Some(pods)) = pods_of(job) else {
+            return false;
+        };
+        let pod = &pods.template["spec"];
+        let (requests, count) = (Requests::of(pod, &Value::Null), pods.count.max(1));
+        let each = requests.resources();
+        let others = (requests.amounts.iter())
+            .filter(|(name, _)| !["cpu", "memory", "pods"].contains(&&***name))
+            .map(|(name, amount)| (name.to_string(), amount.saturating_mul(count)));
+        let others = Vec::from_iter(others);
+        // A report does not say which labels the Kubernetes nodes have.
+        let is_picky = pod["nodeSelector"].as_object().is_some_and(|all| !all.is_empty())
+            || !pod["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
+                .is_null();
+        let fits = !is_picky
+            && each.fits(&self.largest)
+            && each.times(count).fits(&self.all)
+            && (others.iter()).all(|(name, amount)| self.others.get(name) >= Some(amount));
+        if fits {
+            self.all = self.all.saturating_sub(&each.times(count));
+            for (name, amount) in others {
+                self.others.entry(name).and_modify(|free| *free -= amount);
+            }
+        }
+        fits
+    }
+}
+
+/// The site of a namespace's other objects.
+#[derive(Clone, Debug, Default)]
+pub enum Home {
+    /// It is still being chosen.
+    #[default]
+    Unknown,
+    /// The Services of the namespace resolve at no other site.
+    Only,
+    /// They also resolve elsewhere.
+    OneOfSeveral(Free),
+}
+
+/// What the choice needs to know of a namespace.
+#[derive(Debug)]
+pub struct Chooser<'a> {
+    objects: BTreeMap<String, &'a Value>,
+    bindings: Vec<&'a Value>,
+    /// What keeps all Jobs with the namespace.
+    common: Option<Placed>,
+    services: Vec<&'a Value>,
+    home: Home,
+}
+
+impl<'a> Chooser<'a> {
+    /// `objects` are the plain objects, `rights` the manifests of roles and bindings, and `spec` is
+    /// that of the namespace's Application.
+    pub fn new(objects: &'a [Value], rights: &'a [Value], spec: &Value, mut home: Home) -> Self {
+        let sent = || objects.iter().filter(|one| bundle::is_sent(one));
+        let of_kind = |kind: &'static str| sent().filter(move |one| qualified_kind(one) == kind);
+        let sites = &spec["placement"]["sites"];
+        let policy = [
+            (!list(spec, "overrides").is_empty(), "overrides"),
+            (!sites.is_null() && *sites != 1, "several sites"),
+            (spec["failover"]["mode"] == "exclusive", "the failover mode exclusive"),
+        ];
+        let policy = policy.into_iter().find(|(has, _)| *has);
+        let operated = || sent().find(|one| group_of(one).is_some() && !is_optional(one));
+        let common = (policy.map(|(_, what)| stays(Tie::Policy, what)))
+            .or_else(|| Some(stays(Tie::Isolated, title(of_kind("NetworkPolicy").next()?))))
+            .or_else(|| Some(stays(Tie::Operated, title(operated()?))));
+        let services = Vec::from_iter(of_kind("Service"));
+        if !sent().any(crate::compose::starts_namespace) {
+            // The Services exist nowhere until this Job takes them along.
+            home = Home::Only;
+        } else if let Home::OneOfSeveral(free) = &mut home {
+            let is_pending = |job: &&Value| {
+                !has_ended(job) && job["status"]["ready"].as_u64().unwrap_or(0) == 0
+            };
+            for job in of_kind("Job").filter(is_pending) {
+                free.take(job);
+            }
+        }
+        Self {
+            objects: sent().map(|one| (title(one), one)).collect(),
+            bindings: rights.iter().filter(|one| one["kind"] == "RoleBinding").collect(),
+            common,
+            services,
+            home,
+        }
+    }
+
+    /// The tie of a Job to one object.
+    fn tie(&self, job: &Value) -> Option<Placed> {
+        let template = &job["spec"]["template"];
+        let selects = |service: &&&Value| {
+            let selector = service["spec"]["selector"].as_object();
+            let has = |(key, value): (&String, &Value)| {
+                // A cluster adds these labels to the pods.
+                template["metadata"]["labels"][key] == *value
+                    || key.ends_with("job-name") && job["metadata"]["name"] == *value
+            };
+            selector.is_some_and(|all| !all.is_empty() && all.iter().all(has))
+        };
+        let binds = |binding: &&&Value| {
+            let mut subjects = list(binding, "subjects").iter();
+            subjects.any(|one| one["name"] == uses::account(&template["spec"]))
+        };
+        if let Some(service) = self.services.iter().find(selects) {
+            return Some(stays(Tie::Selected, title(service)));
+        } else if let Some(binding) = self.bindings.iter().find(binds) {
+            return Some(stays(Tie::Role, title(binding)));
+        }
+        let (find, mut bytes) = (|name: &str| self.objects.get(name).copied(), size(job));
+        for (name, is_optional) in uses::of(job, find) {
+            match find(&name) {
+                Some(object) => bytes += size(object),
+                None if is_optional => {}
+                None => return Some(stays(Tie::Missing, name)),
+            }
+        }
+        (bytes > USED_BYTES_MAX).then(|| stays(Tie::Large, (USED_BYTES_MAX / 1024).to_string()))
+    }
+
+    /// Chooses for one Job. Call it for the oldest first.
+    pub fn choose(&mut self, job: &Value) -> Placed {
+        let own = Some(first(job)).filter(|own| !own.is_apart());
+        if let Some(tie) = own.or_else(|| self.common.clone()).or_else(|| self.tie(job)) {
+            return tie;
+        }
+        match &mut self.home {
+            _ if self.services.is_empty() => Placed::Alone,
+            Home::Unknown => Placed::Undecided,
+            Home::Only => stays(Tie::Unreachable, ""),
+            Home::OneOfSeveral(free) => match free.take(job) {
+                true => stays(Tie::Services, ""),
+                false => Placed::Alone,
+            },
+        }
+    }
+}
+
+fn size(object: &Value) -> usize {
+    manifest_of(object).to_string().len()
+}
+
+/// Leaves out the Jobs for which the namespace's Application has no capacity, so that they hold
+/// back no other object. Jobs that have ended make way. Returns whether some have to wait.
+///
+/// `before` are its manifests now, `most` is the number that it may have, and `is_within_quota`
+/// judges a list of manifests.
+pub fn leave_out(
+    objects: &mut Vec<Value>,
+    before: &[Value],
+    most: usize,
+    is_within_quota: impl Fn(&[Value]) -> bool,
+) -> bool {
+    let sent = BTreeSet::from_iter(before.iter().filter_map(|one| Some(origin(one)?.0)));
+    let uid = |one: &Value| one["metadata"]["uid"].as_str().unwrap_or_default().to_owned();
+    let is_noted = |one: &Value| Placed::of(one).is_some() && bundle::is_sent(one);
+    let is_new = |one: &Value| is_noted(one) && !sent.contains(&*uid(one));
+    objects.retain(|one| !(is_new(one) && has_ended(one)));
+    let mut new = Vec::from_iter(objects.iter().filter(|one| is_new(one)));
+    let bytes = |all: &[Value]| all.iter().map(|one| one.to_string().len()).sum::<usize>();
+    if new.is_empty() {
+        return false;
+    }
+    let all = bundle::of(&*objects, before);
+    let is_full = all.len() > most || bytes(&all) > bundle::BYTES_MAX;
+    if !is_full && is_within_quota(&all) {
+        return false;
+    }
+    let yields = |one: &Value| is_full && is_noted(one) && has_ended(one);
+    let mut manifests = bundle::of(objects.iter().filter(|one| !is_new(one) && !yields(one)), before);
+    let (mut used, mut refusals, mut left) = (bytes(&manifests), 0, BTreeSet::new());
+    new.sort_by_key(|one| one["metadata"]["creationTimestamp"].as_str());
+    for job in new {
+        let has_room = manifests.len() < most && used + size(job) <= bundle::BYTES_MAX;
+        if has_room && refusals < REFUSALS_MAX {
+            manifests.push(manifest_of(job));
+            if is_within_quota(&manifests) {
+                used += size(job);
+                continue;
+            }
+            manifests.pop();
+            refusals += 1;
+        }
+        left.insert(uid(job));
+    }
+    objects.retain(|one| !yields(one) && !left.contains(&uid(one)));
+    !left.is_empty()
+}

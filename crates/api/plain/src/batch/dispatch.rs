@@ -1,0 +1,153 @@
+//! Which Jobs of a namespace have an Application now.
+//!
+//! A Job has one from shortly before its start until its end is recorded. Sites order the
+//! Applications that wait, so they need only the first few of each size and priority.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use krake_model::jobs::PRIORITY;
+use krake_workload::jobs::{DURATION, FINISH_WITHIN, is_suspended_by_user};
+use krake_workload::shipped::{has_ended, origin};
+use krake_workload::{digest, list};
+use serde_json::{Value, json};
+
+use crate::{is_deleted, manifests_of};
+
+/// The Applications without a site that each class of Jobs has.
+pub const WAITING_OF_CLASS: usize = 16;
+/// The Applications without a site that a namespace has.
+const WAITING_MAX: usize = 128;
+/// From this number of Applications that no site can run, their classes get no more.
+const BARRED_MAX: usize = 32;
+/// The fields of a container that have no effect on where it fits.
+const OF_TASK: [&str; 8] = [
+    "args",
+    "command",
+    "env",
+    "envFrom",
+    "image",
+    "name",
+    "volumeMounts",
+    "workingDir",
+];
+
+/// What the dispatch knows of a Job that is placed by itself.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Job {
+    /// Its UID.
+    pub uid: String,
+    /// Its place in the order of its namespace. Lower ones start first.
+    pub turn: (Reverse<i64>, u64),
+    /// The same for all Jobs that fit the same sites, and have the same priority and window.
+    pub class: String,
+    /// Whether it has ended, or is being deleted.
+    pub is_over: bool,
+    /// Whether its user has suspended it.
+    pub is_suspended: bool,
+}
+
+impl Job {
+    /// Reads a stored Job. Later Jobs have a higher number in `created`.
+    pub fn of(job: &Value, created: u64) -> Self {
+        let (annotations, spec) = (&job["metadata"]["annotations"], &job["spec"]);
+        let priority = annotations[PRIORITY].as_str().and_then(|text| text.parse().ok());
+        let mut pod = spec["template"]["spec"].as_object().cloned().unwrap_or_default();
+        pod.retain(|key, _| !["hostname", "volumes"].contains(&key.as_str()));
+        let lists = pod.values_mut().filter_map(Value::as_array_mut);
+        for container in lists.flatten().filter_map(Value::as_object_mut) {
+            container.retain(|key, _| !OF_TASK.contains(&key.as_str()));
+        }
+        let timing = [FINISH_WITHIN, DURATION].map(|key| &annotations[key]);
+        Self {
+            uid: job["metadata"]["uid"].as_str().unwrap_or_default().to_owned(),
+            turn: (Reverse(priority.unwrap_or(0)), created),
+            class: digest(&json!([pod, spec["parallelism"], priority, timing])),
+            is_over: has_ended(job) || is_deleted(job),
+            is_suspended: is_suspended_by_user(job),
+        }
+    }
+}
+
+/// What the dispatch knows of the Application of a Job.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Child {
+    /// The UID of its Job.
+    pub job: String,
+    /// Whether it is being deleted.
+    pub is_deleted: bool,
+    /// Whether it has a site.
+    pub is_placed: bool,
+    /// Whether no site can ever run it.
+    pub is_barred: bool,
+}
+
+impl Child {
+    /// Reads a stored Application.
+    pub fn of(application: &Value) -> Self {
+        let job = manifests_of(application).iter().find(|one| one["kind"] == "Job");
+        let status = &application["status"];
+        Self {
+            job: job.and_then(origin).unwrap_or_default().0.to_owned(),
+            is_deleted: is_deleted(application),
+            is_placed: list(status, "copies").iter().any(|one| one["role"] == "active"),
+            is_barred: status["noSiteAdmits"] == true,
+        }
+    }
+}
+
+/// The Jobs whose Applications change, by name.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Plan<'a> {
+    /// Those that get one, in their order.
+    pub created: Vec<&'a str>,
+    /// Those that keep it.
+    pub kept: Vec<&'a str>,
+    /// Those that lose it.
+    pub deleted: Vec<&'a str>,
+}
+
+/// Compares the Jobs of a namespace with their Applications. Both are listed by the Job's name.
+/// Each class has at most `window` Applications without a site.
+pub fn plan<'a>(
+    jobs: &BTreeMap<&'a str, &Job>,
+    children: &BTreeMap<&'a str, &Child>,
+    window: usize,
+) -> Plan<'a> {
+    let mut plan = Plan::default();
+    let (mut waiting, mut barred) = (BTreeMap::<&str, usize>::new(), BTreeMap::<&str, usize>::new());
+    for (name, child) in children.iter().filter(|(_, child)| !child.is_deleted) {
+        let job = jobs.get(name).filter(|job| job.uid == child.job && !job.is_over);
+        match job.filter(|job| child.is_placed || !job.is_suspended) {
+            None => {
+                plan.deleted.push(name);
+                continue;
+            }
+            Some(_) if child.is_placed => {}
+            Some(job) if child.is_barred => *barred.entry(&job.class).or_default() += 1,
+            Some(job) => *waiting.entry(&job.class).or_default() += 1,
+        }
+        plan.kept.push(name);
+    }
+    let has_barred_enough = barred.values().sum::<usize>() >= BARRED_MAX;
+    let left = WAITING_MAX.saturating_sub(waiting.values().sum());
+    let mut next = Vec::from_iter(jobs.iter().filter(|(name, job)| {
+        let is_hopeless = has_barred_enough && barred.contains_key(&*job.class);
+        !(job.is_over || job.is_suspended || is_hopeless || children.contains_key(*name))
+    }));
+    next.sort_unstable_by_key(|(_, job)| job.turn);
+    let mut ranked = Vec::new();
+    for (name, job) in next {
+        let class = waiting.entry(&job.class).or_default();
+        if *class < window {
+            ranked.push((*class, job.turn, *name));
+            *class += 1;
+        }
+    }
+    // Each class gets its first Application before any gets its second.
+    ranked.sort_unstable();
+    ranked.truncate(left);
+    ranked.sort_unstable_by_key(|(_, turn, _)| *turn);
+    plan.created = ranked.into_iter().map(|(.., name)| name).collect();
+    plan
+}

@@ -1,0 +1,54 @@
+//! The site of a Job, and the status of a Job that no site reports on.
+
+use krake_model::Timestamp;
+use krake_workload::jobs::{Progress, is_suspended_by_user};
+use krake_workload::shipped::{SITE, has_ended};
+use serde_json::{Value, json};
+
+use super::copies::{Seen, Standing};
+use super::status::{condition, put_condition};
+use super::{Namespace, annotate, remove};
+use crate::batch::is_apart;
+
+/// Notes where a Job runs. After its end, that site keeps its pods.
+pub(super) fn show_site(job: &mut Value, stored: &Value, namespace: Namespace<'_>) {
+    if has_ended(stored) && stored["metadata"]["annotations"][SITE].is_string() {
+        return;
+    }
+    let having = |standing| {
+        let mut live = namespace.copies.iter().filter(|one| one.is_live(standing));
+        live.find(|one| one.report(stored).is_some_and(|it| it.refusal.is_none()))
+    };
+    let is_placed = || namespace.copies.iter().any(|one| one.standing != Standing::Ends);
+    match having(Standing::Counts).or_else(|| having(Standing::StandsIn)) {
+        Some(copy) => annotate(job, SITE, Some(copy.site.to_owned())),
+        None if is_apart(job) && !has_ended(job) && !is_placed() => annotate(job, SITE, None),
+        None => {}
+    }
+}
+
+/// Does what a cluster would do for a Job that is placed by itself, and that no live site has.
+pub(super) fn show_absent(job: &mut Value, seen: &Seen<'_>, end: Option<Progress>, now: Timestamp) {
+    if !is_apart(job) || has_ended(job) || !seen.live.is_empty() {
+        return;
+    }
+    let mut status = job["status"].clone();
+    let (was, is) = (
+        condition(&status, "Suspended").is_some_and(|one| one["status"] == "True"),
+        is_suspended_by_user(job),
+    );
+    // The owner has recorded the end, but the report was lost with the site and the last leader.
+    if let Some(end) = end {
+        status = crate::derived::job_status(job, end);
+        status["conditions"][0]["lastTransitionTime"] = now.to_seconds_string().into();
+    } else if was != is {
+        let (holds, reason) = if is { ("True", "JobSuspended") } else { ("False", "JobResumed") };
+        let new = json!({"type": "Suspended", "status": holds, "reason": reason,
+            "lastTransitionTime": now.to_seconds_string()});
+        put_condition(&mut status, new);
+    }
+    remove(&mut status, "active");
+    if !status.is_null() {
+        job["status"] = status;
+    }
+}

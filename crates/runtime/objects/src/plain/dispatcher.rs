@@ -1,0 +1,280 @@
+//! Gives Jobs that are placed by themselves their Applications, at the leader of their shard.
+//! [`krake_plain::batch::dispatch`] decides which.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use futures::future::join_all;
+use krake_consensus::{Batch, Entry};
+use krake_model::plain::{APP, JOB_PREFIX, app_of, app_of_job, kind_named};
+use krake_model::{AppKey, GroupId, Revision};
+use krake_node_catalog::catalog::Catalog;
+use krake_node_catalog::clock::now;
+use krake_node_catalog::controller::{self, Queue, Reconciler, Requeue};
+use krake_node_catalog::records::{self, APPLICATIONS, OBJECTS, RecordError};
+use krake_node_catalog::{frozen, shares};
+use krake_node_federation::federation::Federation;
+use krake_plain::batch::Placed;
+use krake_plain::batch::child::{self, Inheritance, Shared};
+use krake_plain::batch::dispatch::{Child, Job, WAITING_OF_CLASS, plan};
+use krake_workload::jobs::SHARED;
+use parking_lot::Mutex;
+use serde_json::Value;
+
+use super::composer::write_application;
+use super::{jobs, stored};
+use crate::store::CatalogStore;
+
+/// The pause after a reconciliation, in which further changes gather.
+const PAUSE: Duration = Duration::from_millis(50);
+/// How often a namespace with open Jobs is checked without a change. Its quota may have grown, and
+/// its Services may resolve at other sites.
+const INTERVAL: Duration = Duration::from_secs(2);
+
+/// What was read of stored objects, by key, each with its revision.
+type Read<T> = BTreeMap<String, (Revision, T)>;
+
+/// What the last reconciliation of a namespace has read.
+#[derive(Default)]
+struct Known {
+    /// `None` for a Job that is not placed by itself.
+    jobs: Read<Option<Job>>,
+    children: Read<Child>,
+    policy: Read<Inheritance>,
+    /// What Applications are made of, and the revisions of the shared objects.
+    common: (Inheritance, Shared, Vec<Revision>),
+    /// The revisions of each Job and of its Application with which these were last compared.
+    compared: BTreeMap<String, [Revision; 2]>,
+}
+
+struct Dispatcher {
+    federation: Federation,
+    store: Arc<CatalogStore>,
+    known: Mutex<BTreeMap<String, Known>>,
+    queue: Queue<String>,
+}
+
+/// Starts the controller.
+pub(super) fn start(federation: &Federation, store: &Arc<CatalogStore>) {
+    let dispatcher = Dispatcher {
+        federation: federation.clone(),
+        store: Arc::clone(store),
+        known: Mutex::default(),
+        queue: Queue::default(),
+    };
+    controller::start(&federation.catalog, &Arc::new(dispatcher));
+}
+
+/// Brings `known` in line with the stored entries, and reads only those that have changed.
+fn refresh<T>(
+    known: &mut Read<T>,
+    entries: Vec<(String, Entry)>,
+    read: impl Fn(&Value, &Entry) -> T,
+) -> Result<(), RecordError> {
+    known.retain(|key, _| entries.binary_search_by(|one| one.0.cmp(key)).is_ok());
+    for (key, entry) in entries {
+        if known.get(&key).is_none_or(|(revision, _)| *revision != entry.modified) {
+            let object = records::read(&key, &entry.value)?;
+            known.insert(key, (entry.modified, read(&object, &entry)));
+        }
+    }
+    Ok(())
+}
+
+fn last_part(key: &str) -> &str {
+    key.rsplit('/').next().unwrap_or(key)
+}
+
+impl Reconciler for Dispatcher {
+    type Key = String;
+    const NAME: &str = "dispatcher";
+    const PREFIXES: &[&str] = &[OBJECTS, APPLICATIONS];
+    const AT_ONCE: usize = 16;
+
+    fn queue(&self) -> &Queue<Self::Key> {
+        &self.queue
+    }
+
+    fn resync(&self, groups: &[GroupId]) {
+        let catalog = self.catalog();
+        for group in groups.iter().filter(|group| catalog.leads(**group)) {
+            let prefix = records::kind_prefix(jobs::PLURAL);
+            self.queue.extend(catalog.namespaces_under(*group, &prefix));
+            let others = catalog.namespaces_under(*group, APPLICATIONS).into_iter();
+            self.queue.extend(others.filter(|one| stored::job_application(catalog, one).is_some()));
+        }
+    }
+
+    fn elected(&self, groups: &[GroupId]) {
+        self.known.lock().retain(|namespace, _| self.leads(namespace));
+        self.resync(groups);
+    }
+
+    fn changed(&self, batch: &Batch) {
+        let is_led = self.catalog().leads(batch.group);
+        for change in batch.changes.iter().filter(|_| is_led) {
+            let (key, (namespace, name)) = (&change.key, records::object_names(&change.key));
+            let is_application = key.starts_with(APPLICATIONS);
+            let mut versions = change.entry.iter().chain(&change.previous);
+            if is_application && name.starts_with(JOB_PREFIX)
+                || versions.any(|entry| jobs::placed(key, entry) == Some(Placed::Alone))
+                || (is_application && name == APP || key.starts_with(OBJECTS))
+                    && self.known.lock().contains_key(&namespace)
+            {
+                self.queue.add(namespace);
+            }
+        }
+    }
+
+    async fn reconcile(&self, namespace: &String) -> anyhow::Result<Requeue> {
+        if !self.leads(namespace) {
+            return Ok(Requeue::default());
+        }
+        let is_frozen = frozen::stage_of_objects(self.catalog(), namespace).is_some();
+        anyhow::ensure!(!is_frozen, "the namespace is frozen");
+        let mut known = std::mem::take(self.known.lock().entry(namespace.clone()).or_default());
+        let done = self.sync(namespace, &mut known).await;
+        let mut jobs = known.jobs.values().filter_map(|(_, job)| job.as_ref());
+        let is_open = !known.children.is_empty() || jobs.any(|job| !job.is_over);
+        match is_open {
+            true => self.known.lock().insert(namespace.clone(), known),
+            false => self.known.lock().remove(namespace),
+        };
+        done.map(|()| Requeue {
+            after: is_open.then_some(INTERVAL),
+            rest: PAUSE,
+        })
+    }
+}
+
+impl Dispatcher {
+    const fn catalog(&self) -> &Catalog {
+        &self.federation.catalog
+    }
+
+    fn leads(&self, namespace: &str) -> bool {
+        self.catalog().leads(self.catalog().group_of(&app_of(namespace)))
+    }
+
+    /// Reads what has changed. Returns whether it is known where the namespace's Services resolve.
+    fn read(&self, namespace: &str, known: &mut Known) -> Result<bool, RecordError> {
+        let (catalog, app) = (self.catalog(), app_of(namespace));
+        let list = |plural: &str, begin: &str| {
+            catalog.list(catalog.group_of(&app), &records::object_key(plural, namespace, begin))
+        };
+        refresh(&mut known.children, list("applications", JOB_PREFIX), |one, _| Child::of(one))?;
+        refresh(&mut known.jobs, list(jobs::PLURAL, ""), |job, entry| {
+            (Placed::of(job) == Some(Placed::Alone)).then(|| Job::of(job, entry.created.number()))
+        })?;
+        let mut own = list("applications", APP);
+        own.retain(|(key, _)| last_part(key) == APP);
+        refresh(&mut known.policy, own, |one, _| Inheritance::of(one))?;
+        let policy = known.policy.values().next().map(|(_, policy)| policy.clone());
+        let mut inherited = policy.unwrap_or_else(|| Inheritance::of(&Value::Null));
+        let Some((sites, all)) = jobs::resolving(&self.federation, namespace, inherited.home.as_deref()) else {
+            return Ok(false);
+        };
+        // If the Services resolve together at no site, the Job cannot need all of them.
+        inherited.resolving = (1..all).contains(&sites.len()).then_some(sites);
+        let kinds = SHARED.into_iter().filter_map(kind_named);
+        let shared = Vec::from_iter(kinds.flat_map(|kind| list(kind.plural, "")));
+        let revisions = Vec::from_iter(shared.iter().map(|(_, entry)| entry.modified));
+        if (&inherited, &revisions) != (&known.common.0, &known.common.2) {
+            let objects = stored::parse(&shared)?;
+            let shared = Shared::new(objects.iter().zip(revisions.iter().map(|one| one.number())));
+            known.common = (inherited, shared, revisions);
+            known.compared.clear();
+        }
+        Ok(true)
+    }
+
+    async fn sync(&self, namespace: &str, known: &mut Known) -> anyhow::Result<()> {
+        let (catalog, is_complete) = (self.catalog(), self.read(namespace, known)?);
+        let name = |key: &str| AppKey::new(namespace, last_part(key)).job().unwrap_or_default();
+        let names = Vec::from_iter(known.children.keys().map(|key| name(key)));
+        let children = names.iter().zip(known.children.values());
+        let children = BTreeMap::from_iter(children.map(|(name, (_, one))| (&**name, one)));
+        let jobs = known.jobs.iter().filter_map(|(key, (_, job))| Some((last_part(key), job.as_ref()?)));
+        // A crowded shard gets no more of this namespace than it needs to work off its Jobs.
+        let refusal = shares::refusal(catalog, catalog.group_of(&app_of(namespace)), namespace);
+        let plan = plan(&jobs.collect(), &children, refusal.map_or(WAITING_OF_CLASS, |_| 1));
+        let deletions = join_all(plan.deleted.iter().map(|name| self.delete(namespace, name)));
+        if !is_complete {
+            deletions.await;
+            anyhow::bail!("it is not known yet where the Services of the namespace resolve");
+        }
+        let revisions = |name: &str| {
+            let job = known.jobs.get(&records::object_key(jobs::PLURAL, namespace, name))?;
+            let child = known.children.get(&*records::app_key(&app_of_job(namespace, name)))?;
+            Some((name.to_owned(), [job.0, child.0]))
+        };
+        let mut compared = BTreeMap::from_iter(plan.kept.iter().filter_map(|name| revisions(name)));
+        let changed = compared.iter().filter(|(name, now)| known.compared.get(*name) != Some(now));
+        let changed = Vec::from_iter(changed.map(|(name, _)| name.clone()));
+        let common = (&known.common.0, &known.common.1);
+        let (deleted, created, updated) = tokio::join!(
+            deletions,
+            self.create(namespace, &plan.created, common),
+            join_all(changed.iter().map(|name| self.update(namespace, name, common))),
+        );
+        for (name, _) in changed.iter().zip(&updated).filter(|(_, done)| done.is_err()) {
+            compared.remove(name);
+        }
+        known.compared = compared;
+        deleted.into_iter().chain(updated).chain([created]).collect()
+    }
+
+    /// The stored Job, unless it has changed into one that must not start.
+    fn job(&self, namespace: &str, name: &str) -> Option<Value> {
+        let key = records::object_key(jobs::PLURAL, namespace, name);
+        let entry = self.catalog().get(self.catalog().group_of(&app_of(namespace)), &key)?;
+        let job: Value = records::read(&key, &entry.value).ok()?;
+        (Placed::of(&job) == Some(Placed::Alone) && !Job::of(&job, 0).is_over).then_some(job)
+    }
+
+    async fn create(&self, namespace: &str, names: &[&str], common: (&Inheritance, &Shared)) -> anyhow::Result<()> {
+        let quotas = &self.store.quotas;
+        let write = async |new: Value| write_application(&self.store, new, None, None).await;
+        let new = names.iter().filter_map(|name| {
+            let new = child::application(&self.job(namespace, name)?, None, common);
+            Some((app_of_job(namespace, name), new))
+        });
+        let new = Vec::from_iter(new);
+        if !quotas.apply_to(namespace) {
+            let written = join_all(new.into_iter().map(|(_, new)| write(new))).await;
+            return Ok(written.into_iter().collect::<Result<(), _>>()?);
+        }
+        for (app, new) in new {
+            match quotas.refusal(&app, &new) {
+                None => write(new).await?,
+                Some(_) if quotas.refusal_by_itself(namespace, &new).is_some() => {}
+                // Smaller Jobs would otherwise overtake it without end.
+                Some(_) => break,
+            }
+        }
+        Ok(())
+    }
+
+    async fn update(&self, namespace: &str, name: &str, common: (&Inheritance, &Shared)) -> anyhow::Result<()> {
+        let old = stored::application_named(self.catalog(), &app_of_job(namespace, name));
+        let (job, old) = self.job(namespace, name).zip(old).context("the Job has changed")?;
+        let new = child::application(&job, Some(&old), common);
+        if new != old && job["metadata"]["uid"] == Child::of(&old).job {
+            write_application(&self.store, new, Some(&old), None).await?;
+        }
+        Ok(())
+    }
+
+    async fn delete(&self, namespace: &str, name: &str) -> anyhow::Result<()> {
+        let old = stored::application_named(self.catalog(), &app_of_job(namespace, name));
+        if let Some(old) = old.filter(|old| !krake_plain::is_deleted(old)) {
+            let mut new = old.clone();
+            new["metadata"]["deletionTimestamp"] = now().to_seconds_string().into();
+            krake_plain::raise_generation(&mut new);
+            write_application(&self.store, new, Some(&old), None).await?;
+        }
+        Ok(())
+    }
+}

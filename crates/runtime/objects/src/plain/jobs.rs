@@ -1,0 +1,78 @@
+//! The stored Jobs of a namespace. There may be thousands, so their notes are read without parsing.
+
+use krake_consensus::Entry;
+use krake_model::plain::app_of;
+use krake_node_catalog::catalog::Catalog;
+use krake_node_catalog::level::Feature;
+use krake_node_catalog::records;
+use krake_node_federation::federation::Federation;
+use krake_plain::batch::Placed;
+use krake_traffic::gateway_name;
+use krake_workload::shipped::{PLACED, SITE};
+use memchr::{memchr, memmem};
+
+/// The name of the kind in keys.
+pub const PLURAL: &str = "jobs";
+
+/// The value of an annotation that only the federation writes.
+fn note<'a>(entry: &'a Entry, key: &str) -> Option<&'a str> {
+    let begin = format!("\"{key}\":\"");
+    let rest = &entry.value[memmem::find(&entry.value, begin.as_bytes())? + begin.len()..];
+    str::from_utf8(&rest[..memchr(b'"', rest)?]).ok()
+}
+
+/// How the plain object with this key is placed, if it is a Job with such a note.
+pub fn placed(key: &str, entry: &Entry) -> Option<Placed> {
+    let is_job = key.strip_prefix(records::OBJECTS)?.starts_with("jobs/");
+    Placed::read(is_job.then(|| note(entry, PLACED))??)
+}
+
+/// Whether it is a Job that is no part of its namespace's Application.
+pub fn is_apart(key: &str, entry: &Entry) -> bool {
+    placed(key, entry).is_some_and(|placed| placed.is_apart())
+}
+
+/// The site that runs a Job, or has run it.
+pub fn site(entry: &Entry) -> Option<&str> {
+    note(entry, SITE)
+}
+
+/// The Jobs of a namespace, with their keys.
+pub fn entries(catalog: &Catalog, namespace: &str) -> Vec<(String, Entry)> {
+    let prefix = records::object_key(PLURAL, namespace, "");
+    catalog.list(catalog.group_of(&app_of(namespace)), &prefix)
+}
+
+/// Whether this site should keep the pods of a Job that has ended here.
+pub fn is_kept_here(federation: &Federation, (namespace, name): (&str, &str), uid: &str) -> bool {
+    let catalog = &federation.catalog;
+    let group = catalog.group_of(&app_of(namespace));
+    let is_it = |entry: Entry| {
+        memmem::find(&entry.value, uid.as_bytes()).is_some()
+            && site(&entry).is_none_or(|site| site == &*federation.site)
+    };
+    let found = catalog.get(group, &records::object_key(PLURAL, namespace, name));
+    // A replica that has never heard of its leader may lack the Job (I11).
+    catalog.staleness(group).age.is_none()
+        || Feature::Batches.is_allowed(catalog) && found.is_some_and(is_it)
+}
+
+/// The sites at which all Services resolve that pods of a namespace may call, and the number of all
+/// sites. `None` while this node does not know where the plain objects run that it has at `home`.
+pub(super) fn resolving(
+    federation: &Federation,
+    namespace: &str,
+    home: Option<&str>,
+) -> Option<(Vec<String>, usize)> {
+    let directory = federation.traffic.directory()?;
+    let own = directory.get(&app_of(namespace));
+    if home.is_some() && !own.is_some_and(|own| own.has_running_services()) {
+        return None;
+    }
+    let (resolves, committed) = (directory.resolves_for(namespace), federation.committed());
+    let resolving = committed.sites.iter().filter(|site| {
+        (site.kinds.keys()).any(|backend| resolves(&gateway_name(&site.name, backend)))
+    });
+    let names = resolving.map(|site| site.name.clone()).collect();
+    Some((names, committed.sites.len()))
+}

@@ -1,0 +1,128 @@
+//! Plain Jobs: their part of `why`, and lists of Applications without those of Jobs.
+
+use axum::extract::Request;
+use krake_answers::decisions::JobWhy;
+use krake_kube_api::service::asked::Asked;
+use krake_model::AppKey;
+use krake_model::plain::{JOB_LABEL, app_of, app_of_job};
+use krake_node_catalog::catalog;
+use krake_node_catalog::kinds::manifests_of;
+use krake_node_catalog::records;
+use krake_node_objects::plain::jobs;
+use krake_plain::batch::Placed;
+use krake_plain::batch::child::{self, Inheritance, Shared};
+use krake_plain::batch::dispatch::{Child, Job};
+use krake_workload::list;
+use krake_workload::shipped::{has_ended, origin};
+use serde_json::Value;
+
+use super::ApiParts;
+use super::dependents::parameters;
+
+/// Leaves the Applications and Placements of Jobs out of a list, unless it selects by their label or
+/// by a field.
+pub(super) fn hide_applications(asked: &Asked, request: &mut Request) {
+    let is_list = matches!(&*asked.verb, "list" | "watch");
+    if !is_list || !matches!(&*asked.resource, "applications" | "placements") {
+        return;
+    }
+    let mut all = parameters(request);
+    let mut selectors = all.extract_if(.., |(key, _)| key == "labelSelector");
+    let given = selectors.by_ref().last().map(|(_, value)| value).unwrap_or_default();
+    drop(selectors);
+    let has_field = |(key, value): &(String, String)| key == "fieldSelector" && !value.is_empty();
+    if given.contains(JOB_LABEL) || all.iter().any(has_field) {
+        return;
+    }
+    let selector = format!("{given},!{JOB_LABEL}");
+    all.push(("labelSelector".to_owned(), selector.trim_start_matches(',').to_owned()));
+    let query = serde_urlencoded::to_string(all).unwrap_or_default();
+    if let Ok(uri) = format!("{}?{query}", request.uri().path()).parse() {
+        *request.uri_mut() = uri;
+    }
+}
+
+/// What a Job that is placed by itself waits for in its namespace, and an Application that tells
+/// what the sites say about such a Job.
+fn turn(parts: &ApiParts, app: &AppKey, (job, own): (&Value, &Job)) -> (String, Option<AppKey>) {
+    let (catalog, namespace) = (&parts.federation.catalog, &app.namespace);
+    let application = |app: &AppKey| Some(catalog.read(&records::app_key(app))?.0);
+    let open = jobs::entries(catalog, namespace).into_iter().filter(|(key, entry)| {
+        jobs::site(entry).is_none() && jobs::placed(key, entry) == Some(Placed::Alone)
+    });
+    let open = open.filter_map(|(key, entry)| {
+        let job = Job::of(&catalog::parse(&key, &entry)?, entry.created.number());
+        Some((records::object_names(&key).1, job))
+    });
+    let ahead = open.filter(|(_, one)| !one.is_over && !one.is_suspended && one.turn < own.turn);
+    let mut ahead = Vec::from_iter(ahead);
+    ahead.sort_by_key(|(_, one)| one.turn);
+    let count = match ahead.len() {
+        0 => "no Job of its namespace is ahead of it".to_owned(),
+        1 => "1 Job of its namespace is ahead of it".to_owned(),
+        count => format!("{count} Jobs of its namespace are ahead of it"),
+    };
+    if application(app).is_some_and(|one| Child::of(&one).job == own.uid) {
+        return (format!("for a site; {count}"), Some(app.clone()));
+    }
+    let wanted = child::application(job, None, (&Inheritance::of(&Value::Null), &Shared::default()));
+    if let Some(why) = parts.store.quotas.refusal(app, &wanted) {
+        return (format!("for its quota; {count}. Now: {why}"), None);
+    }
+    let equal = ahead.iter().filter(|(_, one)| one.class == own.class);
+    let mut equal = equal.map(|(name, _)| app_of_job(namespace, name));
+    let barred = equal.find(|one| application(one).is_some_and(|one| Child::of(&one).is_barred));
+    match barred {
+        Some(_) => (format!("for a site, but none can run Jobs like it; {count}"), barred),
+        None => (format!("for its turn; {count}"), None),
+    }
+}
+
+/// Explains the Job of an Application's name. Also returns the Application that says more.
+pub(super) fn explain(parts: &ApiParts, app: &AppKey) -> Option<(JobWhy, Option<AppKey>)> {
+    let (federation, namespace) = (&parts.federation, &app.namespace);
+    let catalog = &federation.catalog;
+    let key = records::object_key(jobs::PLURAL, namespace, &app.job()?);
+    let entry = catalog.get(catalog.group_of(app), &key)?;
+    let job: Value = catalog::parse(&key, &entry)?;
+    let (placed, own) = (Placed::of(&job), Job::of(&job, entry.created.number()));
+    let has_failed = |one: &Value| one["type"] == "Failed" && one["status"] == "True";
+    let is_running = job["status"]["ready"].as_u64() > Some(0);
+    let state = match has_ended(&job) {
+        true if list(&job["status"], "conditions").iter().any(has_failed) => "has failed",
+        true => "has succeeded",
+        false if own.is_suspended => "is suspended",
+        false if is_running => "runs",
+        false => "waits",
+    };
+    let is_sent = || {
+        let application = catalog.read(&records::app_key(&app_of(namespace)));
+        let application = application.map(|(one, _)| one).unwrap_or_default();
+        let mut manifests = manifests_of(&application).iter();
+        manifests.any(|one| origin(one).is_some_and(|(uid, _)| uid == own.uid))
+    };
+    let site = jobs::site(&entry).map(str::to_owned);
+    let (waits, more) = match &placed {
+        _ if own.is_over => (None, None),
+        Some(Placed::Alone) if site.is_some() => (None, Some(app.clone())),
+        Some(Placed::Alone) if !own.is_suspended => {
+            let (waits, more) = turn(parts, app, (&job, &own));
+            (Some(waits), more)
+        }
+        Some(Placed::Alone | Placed::Undecided) => (None, None),
+        Some(Placed::Stays(..)) if !is_sent() => {
+            let why = "until its namespace's quota and limit of objects leave enough for it";
+            (Some(why.to_owned()), None)
+        }
+        Some(Placed::Stays(..)) | None => (None, Some(app_of(namespace))),
+    };
+    let placed = match placed {
+        Some(placed) => placed.explain(),
+        None if federation.seals.holders(catalog, namespace).is_some() => {
+            "with its namespace, because that is sealed".to_owned()
+        }
+        None => "with its namespace, because it was adopted, or created below level 4".to_owned(),
+    };
+    let state = state.to_owned();
+    Some((JobWhy { state, site, placed, waits }, more))
+}

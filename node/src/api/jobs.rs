@@ -28,14 +28,21 @@ pub(super) fn hide_applications(asked: &Asked, request: &mut Request) {
     }
     let mut all = parameters(request);
     let mut selectors = all.extract_if(.., |(key, _)| key == "labelSelector");
-    let given = selectors.by_ref().last().map(|(_, value)| value).unwrap_or_default();
+    let given = selectors
+        .by_ref()
+        .last()
+        .map(|(_, value)| value)
+        .unwrap_or_default();
     drop(selectors);
     let has_field = |(key, value): &(String, String)| key == "fieldSelector" && !value.is_empty();
     if given.contains(JOB_LABEL) || all.iter().any(has_field) {
         return;
     }
     let selector = format!("{given},!{JOB_LABEL}");
-    all.push(("labelSelector".to_owned(), selector.trim_start_matches(',').to_owned()));
+    all.push((
+        "labelSelector".to_owned(),
+        selector.trim_start_matches(',').to_owned(),
+    ));
     let query = serde_urlencoded::to_string(all).unwrap_or_default();
     if let Ok(uri) = format!("{}?{query}", request.uri().path()).parse() {
         *request.uri_mut() = uri;
@@ -47,9 +54,11 @@ pub(super) fn hide_applications(asked: &Asked, request: &mut Request) {
 fn turn(parts: &ApiParts, app: &AppKey, (job, own): (&Value, &Job)) -> (String, Option<AppKey>) {
     let (catalog, namespace) = (&parts.federation.catalog, &app.namespace);
     let application = |app: &AppKey| Some(catalog.read(&records::app_key(app))?.0);
-    let open = jobs::entries(catalog, namespace).into_iter().filter(|(key, entry)| {
-        jobs::site(entry).is_none() && jobs::placed(key, entry) == Some(Placed::Alone)
-    });
+    let open = jobs::entries(catalog, namespace)
+        .into_iter()
+        .filter(|(key, entry)| {
+            jobs::site(entry).is_none() && jobs::placed(key, entry) == Some(Placed::Alone)
+        });
     let open = open.filter_map(|(key, entry)| {
         let job = Job::of(&catalog::parse(&key, &entry)?, entry.created.number());
         Some((records::object_names(&key).1, job))
@@ -65,7 +74,11 @@ fn turn(parts: &ApiParts, app: &AppKey, (job, own): (&Value, &Job)) -> (String, 
     if application(app).is_some_and(|one| Child::of(&one).job == own.uid) {
         return (format!("for a site; {count}"), Some(app.clone()));
     }
-    let wanted = child::application(job, None, (&Inheritance::of(&Value::Null), &Shared::default()));
+    let wanted = child::application(
+        job,
+        None,
+        (&Inheritance::of(&Value::Null), &Shared::default()),
+    );
     if let Some(why) = parts.store.quotas.refusal(app, &wanted) {
         return (format!("for its quota; {count}. Now: {why}"), None);
     }
@@ -73,7 +86,10 @@ fn turn(parts: &ApiParts, app: &AppKey, (job, own): (&Value, &Job)) -> (String, 
     let mut equal = equal.map(|(name, _)| app_of_job(namespace, name));
     let barred = equal.find(|one| application(one).is_some_and(|one| Child::of(&one).is_barred));
     match barred {
-        Some(_) => (format!("for a site, but none can run Jobs like it; {count}"), barred),
+        Some(_) => (
+            format!("for a site, but none can run Jobs like it; {count}"),
+            barred,
+        ),
         None => (format!("for its turn; {count}"), None),
     }
 }
@@ -124,5 +140,13 @@ pub(super) fn explain(parts: &ApiParts, app: &AppKey) -> Option<(JobWhy, Option<
         None => "with its namespace, because it was adopted, or created below level 4".to_owned(),
     };
     let state = state.to_owned();
-    Some((JobWhy { state, site, placed, waits }, more))
+    Some((
+        JobWhy {
+            state,
+            site,
+            placed,
+            waits,
+        },
+        more,
+    ))
 }

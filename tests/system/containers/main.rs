@@ -11,5 +11,6 @@ mod nat;
 mod pods;
 mod several;
 mod stack;
+mod sweep;
 mod traffic;
 mod web;

@@ -3,6 +3,7 @@
 
 mod adoption;
 mod assigned;
+mod batches;
 mod bursts;
 mod calls;
 mod catalog;

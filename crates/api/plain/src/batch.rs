@@ -106,8 +106,14 @@ impl Placed {
                 "by itself, because nothing ties it to the site of its namespace. The annotation {WITH_NAMESPACE}=true keeps a new Job there"
             ),
             Self::Stays(tie, subject) => {
-                let text = TIES.iter().find(|one| one.0 == *tie).map_or("", |one| one.2);
-                format!("with its namespace, because {}", text.replace("{}", subject))
+                let text = TIES
+                    .iter()
+                    .find(|one| one.0 == *tie)
+                    .map_or("", |one| one.2);
+                format!(
+                    "with its namespace, because {}",
+                    text.replace("{}", subject)
+                )
             }
         }
     }
@@ -119,7 +125,10 @@ impl fmt::Display for Placed {
             Self::Undecided => f.write_str("undecided"),
             Self::Alone => f.write_str("alone"),
             Self::Stays(tie, subject) => {
-                let code = TIES.iter().find(|one| one.0 == *tie).map_or("", |one| one.1);
+                let code = TIES
+                    .iter()
+                    .find(|one| one.0 == *tie)
+                    .map_or("", |one| one.1);
                 f.write_str(format!("{code} {subject}").trim_end())
             }
         }

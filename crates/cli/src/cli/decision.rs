@@ -403,8 +403,14 @@ pub async fn why(session: &Session, arguments: &WhyArgs) -> Outcome {
     let mut app = match &arguments.job {
         Some(job) if is_job(word) => app_of_job(&session.namespace, job),
         Some(_) => {
-            let report = Report::new(Exit::Usage, "usage", "`why` explains one application or Job");
-            return Err(report.help("write `krakectl why APP` or `krakectl why job NAME`").into());
+            let report = Report::new(
+                Exit::Usage,
+                "usage",
+                "`why` explains one application or Job",
+            );
+            return Err(report
+                .help("write `krakectl why APP` or `krakectl why job NAME`")
+                .into());
         }
         None => AppKey::new(namespace, name),
     };
@@ -429,11 +435,19 @@ pub async fn why(session: &Session, arguments: &WhyArgs) -> Outcome {
     let text = if arguments.output.is_table() {
         let with_details = arguments.details || arguments.output == Format::Wide;
         let all: serde_json::Value = answer.json()?;
-        let explain = |app: &AppKey| Ok::<_, ClientError>(why_text(app, &answer.json()?, now(), with_details));
+        let explain = |app: &AppKey| {
+            Ok::<_, ClientError>(why_text(app, &answer.json()?, now(), with_details))
+        };
         match serde_json::from_value(all["job"].clone()) {
             Ok(job) => {
-                let more = all["application"].as_str().map(|name| AppKey::new(&app.namespace, name));
-                job::text(&app, &job, more.as_ref().map(explain).transpose()?.as_deref())
+                let more = all["application"]
+                    .as_str()
+                    .map(|name| AppKey::new(&app.namespace, name));
+                job::text(
+                    &app,
+                    &job,
+                    more.as_ref().map(explain).transpose()?.as_deref(),
+                )
             }
             Err(_) => explain(&app)?,
         }
@@ -456,8 +470,11 @@ fn missing(app: &AppKey, error: ClientError) -> Failure {
     }
     if let Some(job) = app.job() {
         let text = format!("there is no plain Job {job} in namespace {}", app.namespace);
-        let help = "`krakectl get jobs -A` lists all; for a Job of an application, ask about that one";
-        return Report::new(Exit::NotFound, "not-found", text).help(help).into();
+        let help =
+            "`krakectl get jobs -A` lists all; for a Job of an application, ask about that one";
+        return Report::new(Exit::NotFound, "not-found", text)
+            .help(help)
+            .into();
     }
     let title = Resource::applications().title(&app.name);
     Report::new(

@@ -52,7 +52,9 @@ pub async fn run(session: &Session, arguments: &StartArgs) -> Outcome {
         None => format!("no Job of {title} is waiting"),
     };
     let help = format!("{} lists its Jobs", key.command(Action::Why));
-    Err(Report::new(Exit::NotFound, "not-found", message).help(help).into())
+    Err(Report::new(Exit::NotFound, "not-found", message)
+        .help(help)
+        .into())
 }
 
 /// Ends the waiting of the Jobs that are meant in one Application. Returns whether it has any.

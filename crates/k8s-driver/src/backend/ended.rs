@@ -85,7 +85,10 @@ impl Inner {
         let (params, patch) = (PatchParams::default(), Patch::Merge(patch));
         call("keeping a Job", api.patch(&object.name, &params, &patch)).await?;
         let place = found.metadata.namespace.clone().unwrap_or_default();
-        self.ended.lock().jobs.insert((place, object.name.clone()), job);
+        self.ended
+            .lock()
+            .jobs
+            .insert((place, object.name.clone()), job);
         Ok(true)
     }
 
@@ -95,7 +98,10 @@ impl Inner {
         if noticed.object != job_named(name) {
             return;
         }
-        let (key, labels) = ((noticed.namespace.clone(), name.clone()), &value["metadata"]["labels"]);
+        let (key, labels) = (
+            (noticed.namespace.clone(), name.clone()),
+            &value["metadata"]["labels"],
+        );
         if noticed.is_gone {
             let jobs = &mut self.ended.lock().jobs;
             if jobs.get(&key).is_some_and(|job| job.uid == uid(value)) {
@@ -106,7 +112,10 @@ impl Inner {
         self.remember_owner(uid(value), Some((noticed.uid, format!("Job/{name}"))));
         let is_own = || self.marks().iter().all(|(key, own)| labels[key] == *own);
         if labels[ENDED_LABEL].is_string() && is_own() {
-            self.ended.lock().jobs.extend(read(noticed.uid, value).map(|job| (key, job)));
+            self.ended
+                .lock()
+                .jobs
+                .extend(read(noticed.uid, value).map(|job| (key, job)));
         }
     }
 
@@ -154,6 +163,8 @@ impl Inner {
                 Err(error) => debug!(place, name, %error, "a Job that has ended was not removed"),
             }
         };
-        stream::iter(unwanted).for_each_concurrent(AT_ONCE, remove).await;
+        stream::iter(unwanted)
+            .for_each_concurrent(AT_ONCE, remove)
+            .await;
     }
 }

@@ -112,7 +112,10 @@ impl Inner {
             if let Some(other) = staying.find(|one| is_rival(&one.ledger.app)) {
                 return Err(taken(object, &other.ledger.app.to_string()));
             }
-            if let Some((_, other)) = coming.iter().find(|(one, app)| one.is(object) && is_rival(app)) {
+            if let Some((_, other)) = coming
+                .iter()
+                .find(|(one, app)| one.is(object) && is_rival(app))
+            {
                 return Err(taken(object, &other.to_string()));
             }
         }

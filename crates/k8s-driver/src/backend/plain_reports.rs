@@ -105,7 +105,10 @@ impl Known {
     /// only uses counts until it is applied.
     pub(super) fn counts(&self, object: &ObjectRef, exists: bool) -> bool {
         if is_borrowed(&self.ledger.app, object) {
-            return self.plain.as_ref().is_some_and(|plain| plain.setbacks.contains_key(object));
+            return self
+                .plain
+                .as_ref()
+                .is_some_and(|plain| plain.setbacks.contains_key(object));
         }
         self.plain.as_ref().is_none_or(|plain| {
             let is_left_out = plain.setbacks.get(object).is_some_and(Setback::is_left_out);

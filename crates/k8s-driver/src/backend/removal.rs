@@ -93,11 +93,15 @@ impl Inner {
         object: &ObjectRef,
         namespace: &str,
     ) -> Result<bool, BackendError> {
-        if !self.app_with(uid).is_some_and(|app| is_shared(&app, object)) {
+        if !self
+            .app_with(uid)
+            .is_some_and(|app| is_shared(&app, object))
+        {
             return self.remove_object(uid, object, namespace).await;
         }
         let _turn = self.sharing.read().await;
-        Ok(self.leave_to_others(uid, object, namespace) || self.remove_object(uid, object, namespace).await?)
+        Ok(self.leave_to_others(uid, object, namespace)
+            || self.remove_object(uid, object, namespace).await?)
     }
 
     /// The same, also if others share the object.
@@ -143,7 +147,10 @@ impl Inner {
             .as_ref()
             .and_then(|labels| labels.get(UID_LABEL))
             .is_some_and(|label| *label == uid.to_string());
-        let ours = ours || self.app_with(uid).is_some_and(|app| may_inherit(&app, object, &found));
+        let ours = ours
+            || self
+                .app_with(uid)
+                .is_some_and(|app| may_inherit(&app, object, &found));
         if !ours
             || self.holds_kept_claim(object, &found).await?
             || self.keep_ended((uid, object), &api, &found).await?

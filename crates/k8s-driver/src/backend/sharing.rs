@@ -46,7 +46,9 @@ pub(super) fn app_named(annotation: &str) -> Option<AppKey> {
 /// one, or a Job that is only kept for its log.
 pub(super) fn may_inherit(app: &AppKey, object: &ObjectRef, found: &DynamicObject) -> bool {
     let annotations = found.annotations();
-    let other = annotations.get(APP_ANNOTATION).and_then(|name| app_named(name));
+    let other = annotations
+        .get(APP_ANNOTATION)
+        .and_then(|name| app_named(name));
     let is_related = |other: AppKey| other.is_plain() && other.namespace == app.namespace;
     annotations.contains_key(OBJECT)
         && other.is_some_and(is_related)
@@ -84,7 +86,11 @@ impl Inner {
     pub(super) fn leave_to_others(&self, uid: AppUid, object: &ObjectRef, namespace: &str) -> bool {
         let mut known = self.known.lock();
         let others = self.names.lock().holders(&known, uid, (namespace, object));
-        let is_user = |own: &AppKey| others.iter().any(|one| may_share([own, &one.ledger.app], object));
+        let is_user = |own: &AppKey| {
+            others
+                .iter()
+                .any(|one| may_share([own, &one.ledger.app], object))
+        };
         let has_users = known.get(&uid).is_some_and(|own| is_user(&own.ledger.app));
         // Two users that go at the same time must not leave it to each other.
         if let Some(own) = known.get_mut(&uid).filter(|_| has_users) {

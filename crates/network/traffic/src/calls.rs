@@ -101,17 +101,22 @@ impl Directory {
         let mut callable = Vec::new();
         for (namespace, apps) in self.namespaces.iter() {
             if namespace == caller || self.offers_to(namespace, caller) {
-                let first = offers(apps).into_values().filter_map(|all| all.into_iter().next());
-                let open = first.filter(|one| namespace == caller || one.service.offer_to.contains(caller));
+                let first = offers(apps)
+                    .into_values()
+                    .filter_map(|all| all.into_iter().next());
+                let open = first
+                    .filter(|one| namespace == caller || one.service.offer_to.contains(caller));
                 callable.extend(open.map(|offer| (namespace, offer)));
             }
         }
         move |from| {
             callable.iter().all(|(namespace, offer)| {
                 let there = self.called(offer, from);
-                let crosses = || self.outdated(from, there).is_none() && self.hosts(namespace, from);
+                let crosses =
+                    || self.outdated(from, there).is_none() && self.hosts(namespace, from);
                 there.is_none_or(|there| there == from)
-                    || self.gap(offer, &[], from, there).is_none() && (*namespace == caller || crosses())
+                    || self.gap(offer, &[], from, there).is_none()
+                        && (*namespace == caller || crosses())
             })
         }
     }

@@ -30,7 +30,8 @@ pub(crate) fn hold(object: &Value, options: &Value) -> Result<Hold, ApiError> {
     let waits = kind == CLAIM || kind == "Pod" || policy == "Foreground";
     // An implied account cannot be removed from the catalog, so its deletion has to be a write.
     let waits = waits || account::is_implied(object);
-    let finalizer = (waits && (bundle::is_sent(object) || krake_plain::batch::is_apart(object))).then(|| shipped::FINALIZER.to_owned());
+    let finalizer = (waits && (bundle::is_sent(object) || krake_plain::batch::is_apart(object)))
+        .then(|| shipped::FINALIZER.to_owned());
     Ok(Hold {
         finalizers: Vec::from_iter(finalizer),
         ..Hold::default()

@@ -277,7 +277,12 @@ impl Quotas {
     /// Why a new application would be refused even if the namespace had no other.
     pub fn refusal_by_itself(&self, namespace: &str, object: &Value) -> Option<String> {
         let limits = Some(self.limits(namespace)).filter(|limits| !limits.is_empty())?;
-        quota::refusal(&limits, &Amounts::new(), &Demand::default(), &quota::demand(object))
+        quota::refusal(
+            &limits,
+            &Amounts::new(),
+            &Demand::default(),
+            &quota::demand(object),
+        )
     }
 
     /// Whether a namespace has a quota.

@@ -176,9 +176,11 @@ impl Reconciler for Reflector {
         for change in batch.changes.iter().filter(|_| is_led) {
             if change.key.starts_with(records::OBJECTS) {
                 let newest = change.entry.as_ref().or(change.previous.as_ref());
-                self.queue.extend(newest.map(|entry| app_of(&change.key, entry)));
+                self.queue
+                    .extend(newest.map(|entry| app_of(&change.key, entry)));
             } else if change.key.starts_with(APPLICATIONS) {
-                self.queue.extend(records::app_of_key(&change.key).filter(AppKey::is_plain));
+                self.queue
+                    .extend(records::app_of_key(&change.key).filter(AppKey::is_plain));
             }
         }
     }
@@ -189,7 +191,8 @@ impl Reconciler for Reflector {
         if !self.leads(namespace) || stage.is_some_and(|stage| stage != Stage::TakingOver) {
             return Ok(Requeue::default());
         }
-        let (group, mut objects, mut revisions) = (self.group(namespace), Vec::new(), BTreeMap::new());
+        let (group, mut objects, mut revisions) =
+            (self.group(namespace), Vec::new(), BTreeMap::new());
         let mut plurals = BTreeMap::new();
         for (plural, key, entry) in self.entries(app) {
             if let Some(object) = catalog::parse::<Value>(&key, &entry) {
@@ -235,11 +238,21 @@ impl Reflector {
         let (group, mut all) = (self.group(&app.namespace), Vec::new());
         if let Some(name) = app.job() {
             let key = records::object_key(jobs::PLURAL, &app.namespace, &name);
-            all.extend(self.catalog.get(group, &key).map(|entry| (jobs::PLURAL.to_owned(), key, entry)));
+            all.extend(
+                self.catalog
+                    .get(group, &key)
+                    .map(|entry| (jobs::PLURAL.to_owned(), key, entry)),
+            );
         } else {
             for plural in custom::plain_plurals(&self.catalog, group) {
-                let entries = self.catalog.entries(&records::objects(&plural, &app.namespace));
-                all.extend(entries.into_iter().map(|(key, entry)| (plural.clone(), key, entry)));
+                let entries = self
+                    .catalog
+                    .entries(&records::objects(&plural, &app.namespace));
+                all.extend(
+                    entries
+                        .into_iter()
+                        .map(|(key, entry)| (plural.clone(), key, entry)),
+                );
             }
         }
         all.retain(|(_, key, entry)| jobs::is_apart(key, entry) == app.is_job());
@@ -297,8 +310,13 @@ impl Reflector {
             let mut sent = manifests.iter().filter_map(origin);
             app.is_job() && sent.any(|(uid, _)| job["metadata"]["uid"] == uid)
         });
-        let ends = [(&status.failed_jobs, Progress::Failed), (&status.completed_jobs, Progress::Succeeded)];
-        let end = ends.into_iter().find(|(jobs, _)| job.is_some() && !jobs.is_empty());
+        let ends = [
+            (&status.failed_jobs, Progress::Failed),
+            (&status.completed_jobs, Progress::Succeeded),
+        ];
+        let end = ends
+            .into_iter()
+            .find(|(jobs, _)| job.is_some() && !jobs.is_empty());
         let failed = failed.filter(|_| job.is_some() || !app.is_job());
         let reason = failed.as_ref().map(|one| one.reason.clone());
         let namespace = Namespace {

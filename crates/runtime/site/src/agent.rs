@@ -226,9 +226,11 @@ impl Agent {
             // New machines wait until it is known whether the backend has a gateway.
             backend.driver.note_answers(Some(Arc::default()));
             let federation = self.context.federation.clone();
-            backend.driver.keep_ended_jobs(krake_driver::KeepsJob(Arc::new(move |job, uid| {
-                krake_node_objects::plain::jobs::is_kept_here(&federation, job, uid)
-            })));
+            backend
+                .driver
+                .keep_ended_jobs(krake_driver::KeepsJob(Arc::new(move |job, uid| {
+                    krake_node_objects::plain::jobs::is_kept_here(&federation, job, uid)
+                })));
             let (own, gateways) = (|| Arc::clone(backend), || Arc::clone(&self.gateways));
             tasks.spawn("transfers", self.movers.clone().follow_transfers(own()));
             tasks.spawn("backend", self.copies.clone().follow_backend(own()));

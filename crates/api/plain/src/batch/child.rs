@@ -13,7 +13,10 @@ use crate::{bundle, manifests_of};
 
 /// The fields of a policy that are about several sites or about volumes.
 const NOT_INHERITED: [(&str, &[&str]); 3] = [
-    ("/placement", &["sites", "replicas", "spread", "volumes", "jobs"]),
+    (
+        "/placement",
+        &["sites", "replicas", "spread", "volumes", "jobs"],
+    ),
     ("/placement/pin", &["volumes"]),
     ("/migration", &["data", "maxDowntime"]),
 ];
@@ -57,7 +60,9 @@ impl Inheritance {
         if spec["failover"]["mode"] == "exclusive" {
             spec["failover"]["mode"] = "never".into();
         }
-        let has_services = manifests_of(application).iter().any(|one| one["kind"] == "Service");
+        let has_services = manifests_of(application)
+            .iter()
+            .any(|one| one["kind"] == "Service");
         let home = active_site(application).filter(|_| has_services);
         Self {
             spec,
@@ -71,7 +76,9 @@ impl Inheritance {
     fn spec(&self, old: Option<&Value>) -> Value {
         let mut spec = self.spec.clone();
         let mut put_first = |field: &str, first: String| {
-            let others = list(&spec["placement"], field).iter().filter(|one| **one != first);
+            let others = list(&spec["placement"], field)
+                .iter()
+                .filter(|one| **one != first);
             let others = Vec::from_iter(others.cloned());
             spec["placement"][field] = [vec![first.into()], others].concat().into();
         };
@@ -81,7 +88,9 @@ impl Inheritance {
         if let Some(sites) = &self.resolving {
             // A change in the Services is no reason to start a running Job again.
             let running = old.and_then(active_site).filter(|(_, answers)| *answers);
-            let own = running.map(|(site, _)| site.to_owned()).filter(|own| !sites.contains(own));
+            let own = running
+                .map(|(site, _)| site.to_owned())
+                .filter(|own| !sites.contains(own));
             let sites = Vec::from_iter(sites.iter().cloned().chain(own));
             put_first("require", format!("site in ({})", sites.join(", ")));
         }
@@ -89,7 +98,10 @@ impl Inheritance {
         if let Some(old) = old.filter(|old| active_site(old).is_some_and(|(_, answers)| answers)) {
             match old["spec"]["placement"].get("pin") {
                 Some(pin) => spec["placement"]["pin"] = pin.clone(),
-                None => drop(spec.get_mut("placement").and_then(|it| it.as_object_mut()?.remove("pin"))),
+                None => drop(
+                    spec.get_mut("placement")
+                        .and_then(|it| it.as_object_mut()?.remove("pin")),
+                ),
             }
         }
         spec
@@ -133,7 +145,11 @@ impl Shared {
 
 /// The Application that a Job should have. `old` is the one that it has. A new one lacks its UID and
 /// its finalizer.
-pub fn application(job: &Value, old: Option<&Value>, (inherited, shared): (&Inheritance, &Shared)) -> Value {
+pub fn application(
+    job: &Value,
+    old: Option<&Value>,
+    (inherited, shared): (&Inheritance, &Shared),
+) -> Value {
     let metadata = &job["metadata"];
     let text = |field: &str| metadata[field].as_str().unwrap_or_default();
     let app = app_of_job(text("namespace"), text("name"));

@@ -55,7 +55,10 @@ pub fn first(job: &Value) -> Placed {
         stays(Tie::Claim, claim)
     } else if let Some(volume) = list(pod, "volumes").iter().find(is_local) {
         stays(Tie::Storage, volume["name"].as_str().unwrap_or_default())
-    } else if pod["nodeName"].as_str().is_some_and(|name| !name.is_empty()) {
+    } else if pod["nodeName"]
+        .as_str()
+        .is_some_and(|name| !name.is_empty())
+    {
         stays(Tie::Node, "")
     } else {
         Placed::Undecided
@@ -87,7 +90,9 @@ impl Free {
             .map(|(name, amount)| (name.to_string(), amount.saturating_mul(count)));
         let others = Vec::from_iter(others);
         // A report does not say which labels the Kubernetes nodes have.
-        let is_picky = pod["nodeSelector"].as_object().is_some_and(|all| !all.is_empty())
+        let is_picky = pod["nodeSelector"]
+            .as_object()
+            .is_some_and(|all| !all.is_empty())
             || !pod["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
                 .is_null();
         let fits = !is_picky
@@ -137,28 +142,38 @@ impl<'a> Chooser<'a> {
         let policy = [
             (!list(spec, "overrides").is_empty(), "overrides"),
             (!sites.is_null() && *sites != 1, "several sites"),
-            (spec["failover"]["mode"] == "exclusive", "the failover mode exclusive"),
+            (
+                spec["failover"]["mode"] == "exclusive",
+                "the failover mode exclusive",
+            ),
         ];
         let policy = policy.into_iter().find(|(has, _)| *has);
         let operated = || sent().find(|one| group_of(one).is_some() && !is_optional(one));
         let common = (policy.map(|(_, what)| stays(Tie::Policy, what)))
-            .or_else(|| Some(stays(Tie::Isolated, title(of_kind("NetworkPolicy").next()?))))
+            .or_else(|| {
+                Some(stays(
+                    Tie::Isolated,
+                    title(of_kind("NetworkPolicy").next()?),
+                ))
+            })
             .or_else(|| Some(stays(Tie::Operated, title(operated()?))));
         let services = Vec::from_iter(of_kind("Service"));
         if !sent().any(crate::compose::starts_namespace) {
             // The Services exist nowhere until this Job takes them along.
             home = Home::Only;
         } else if let Home::OneOfSeveral(free) = &mut home {
-            let is_pending = |job: &&Value| {
-                !has_ended(job) && job["status"]["ready"].as_u64().unwrap_or(0) == 0
-            };
+            let is_pending =
+                |job: &&Value| !has_ended(job) && job["status"]["ready"].as_u64().unwrap_or(0) == 0;
             for job in of_kind("Job").filter(is_pending) {
                 free.take(job);
             }
         }
         Self {
             objects: sent().map(|one| (title(one), one)).collect(),
-            bindings: rights.iter().filter(|one| one["kind"] == "RoleBinding").collect(),
+            bindings: rights
+                .iter()
+                .filter(|one| one["kind"] == "RoleBinding")
+                .collect(),
             common,
             services,
             home,
@@ -200,7 +215,10 @@ impl<'a> Chooser<'a> {
     /// Chooses for one Job. Call it for the oldest first.
     pub fn choose(&mut self, job: &Value) -> Placed {
         let own = Some(first(job)).filter(|own| !own.is_apart());
-        if let Some(tie) = own.or_else(|| self.common.clone()).or_else(|| self.tie(job)) {
+        if let Some(tie) = own
+            .or_else(|| self.common.clone())
+            .or_else(|| self.tie(job))
+        {
             return tie;
         }
         match &mut self.home {
@@ -231,7 +249,12 @@ pub fn leave_out(
     is_within_quota: impl Fn(&[Value]) -> bool,
 ) -> bool {
     let sent = BTreeSet::from_iter(before.iter().filter_map(|one| Some(origin(one)?.0)));
-    let uid = |one: &Value| one["metadata"]["uid"].as_str().unwrap_or_default().to_owned();
+    let uid = |one: &Value| {
+        one["metadata"]["uid"]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned()
+    };
     let is_noted = |one: &Value| Placed::of(one).is_some() && bundle::is_sent(one);
     let is_new = |one: &Value| is_noted(one) && !sent.contains(&*uid(one));
     objects.retain(|one| !(is_new(one) && has_ended(one)));
@@ -246,7 +269,10 @@ pub fn leave_out(
         return false;
     }
     let yields = |one: &Value| is_full && is_noted(one) && has_ended(one);
-    let mut manifests = bundle::of(objects.iter().filter(|one| !is_new(one) && !yields(one)), before);
+    let mut manifests = bundle::of(
+        objects.iter().filter(|one| !is_new(one) && !yields(one)),
+        before,
+    );
     let (mut used, mut refusals, mut left) = (bytes(&manifests), 0, BTreeSet::new());
     new.sort_by_key(|one| one["metadata"]["creationTimestamp"].as_str());
     for job in new {

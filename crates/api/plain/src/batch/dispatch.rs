@@ -51,8 +51,13 @@ impl Job {
     /// Reads a stored Job. Later Jobs have a higher number in `created`.
     pub fn of(job: &Value, created: u64) -> Self {
         let (annotations, spec) = (&job["metadata"]["annotations"], &job["spec"]);
-        let priority = annotations[PRIORITY].as_str().and_then(|text| text.parse().ok());
-        let mut pod = spec["template"]["spec"].as_object().cloned().unwrap_or_default();
+        let priority = annotations[PRIORITY]
+            .as_str()
+            .and_then(|text| text.parse().ok());
+        let mut pod = spec["template"]["spec"]
+            .as_object()
+            .cloned()
+            .unwrap_or_default();
         pod.retain(|key, _| !["hostname", "volumes"].contains(&key.as_str()));
         let lists = pod.values_mut().filter_map(Value::as_array_mut);
         for container in lists.flatten().filter_map(Value::as_object_mut) {
@@ -60,7 +65,10 @@ impl Job {
         }
         let timing = [FINISH_WITHIN, DURATION].map(|key| &annotations[key]);
         Self {
-            uid: job["metadata"]["uid"].as_str().unwrap_or_default().to_owned(),
+            uid: job["metadata"]["uid"]
+                .as_str()
+                .unwrap_or_default()
+                .to_owned(),
             turn: (Reverse(priority.unwrap_or(0)), created),
             class: digest(&json!([pod, spec["parallelism"], priority, timing])),
             is_over: has_ended(job) || is_deleted(job),
@@ -85,12 +93,16 @@ pub struct Child {
 impl Child {
     /// Reads a stored Application.
     pub fn of(application: &Value) -> Self {
-        let job = manifests_of(application).iter().find(|one| one["kind"] == "Job");
+        let job = manifests_of(application)
+            .iter()
+            .find(|one| one["kind"] == "Job");
         let status = &application["status"];
         Self {
             job: job.and_then(origin).unwrap_or_default().0.to_owned(),
             is_deleted: is_deleted(application),
-            is_placed: list(status, "copies").iter().any(|one| one["role"] == "active"),
+            is_placed: list(status, "copies")
+                .iter()
+                .any(|one| one["role"] == "active"),
             is_barred: status["noSiteAdmits"] == true,
         }
     }
@@ -115,9 +127,14 @@ pub fn plan<'a>(
     window: usize,
 ) -> Plan<'a> {
     let mut plan = Plan::default();
-    let (mut waiting, mut barred) = (BTreeMap::<&str, usize>::new(), BTreeMap::<&str, usize>::new());
+    let (mut waiting, mut barred) = (
+        BTreeMap::<&str, usize>::new(),
+        BTreeMap::<&str, usize>::new(),
+    );
     for (name, child) in children.iter().filter(|(_, child)| !child.is_deleted) {
-        let job = jobs.get(name).filter(|job| job.uid == child.job && !job.is_over);
+        let job = jobs
+            .get(name)
+            .filter(|job| job.uid == child.job && !job.is_over);
         match job.filter(|job| child.is_placed || !job.is_suspended) {
             None => {
                 plan.deleted.push(name);

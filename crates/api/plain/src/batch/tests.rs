@@ -30,21 +30,37 @@ fn with(mut object: Value, field: &str, value: Value) -> Value {
 }
 
 fn service(app: &str) -> Value {
-    with(object("v1", "Service", app), "spec", json!({"selector": {"app": app}}))
+    with(
+        object("v1", "Service", app),
+        "spec",
+        json!({"selector": {"app": app}}),
+    )
 }
 
 fn web() -> [Value; 2] {
-    let pod = with(object("v1", "Pod", "web"), "spec", json!({"containers": []}));
+    let pod = with(
+        object("v1", "Pod", "web"),
+        "spec",
+        json!({"containers": []}),
+    );
     [pod, service("web")]
 }
 
 fn choice(job: &Value, objects: &[Value], rights: &[Value], spec: Value) -> String {
-    Chooser::new(objects, rights, &spec, Home::Unknown).choose(job).to_string()
+    Chooser::new(objects, rights, &spec, Home::Unknown)
+        .choose(job)
+        .to_string()
 }
 
 #[test]
 fn notes_are_read_as_they_were_written() {
-    for text in ["undecided", "alone", "hook", "missing Secret/key", "policy several sites"] {
+    for text in [
+        "undecided",
+        "alone",
+        "hook",
+        "missing Secret/key",
+        "policy several sites",
+    ] {
         assert_eq!(Placed::read(text).unwrap().to_string(), text);
     }
     assert_eq!(Placed::read("of-a-later-version"), None);
@@ -58,14 +74,24 @@ fn notes_are_read_as_they_were_written() {
 fn a_job_stays_for_its_own_content() {
     let note = |pod| first(&job("a", pod)).to_string();
     let volume = |source: &str, value| json!({"volumes": [{"name": "v", source: value}]});
-    assert_eq!(note(volume("persistentVolumeClaim", json!({"claimName": "data"}))), "claim data");
+    assert_eq!(
+        note(volume(
+            "persistentVolumeClaim",
+            json!({"claimName": "data"})
+        )),
+        "claim data"
+    );
     assert_eq!(note(volume("nfs", json!({}))), "storage v");
     assert_eq!(note(volume("emptyDir", json!({}))), "undecided");
     assert_eq!(note(json!({"nodeName": "n1"})), "node");
     for (key, value, wanted) in [
         ("helm.sh/hook", "pre-install", "hook"),
         ("cronjob.kubernetes.io/instantiate", "manual", "cron"),
-        (WITH_NAMESPACE, "true", "annotation krake.dev/with-namespace"),
+        (
+            WITH_NAMESPACE,
+            "true",
+            "annotation krake.dev/with-namespace",
+        ),
     ] {
         let mut job = job("a", json!({}));
         job["metadata"]["annotations"][key] = value.into();
@@ -80,7 +106,11 @@ fn a_job_stays_for_what_it_needs_in_its_namespace() {
         job("a", json!({"containers": [{"envFrom": [source]}]}))
     };
     let (plain, key) = (job("a", json!({})), object("v1", "Secret", "key"));
-    let large = with(key.clone(), "data", json!({"a": "x".repeat(USED_BYTES_MAX)}));
+    let large = with(
+        key.clone(),
+        "data",
+        json!({"a": "x".repeat(USED_BYTES_MAX)}),
+    );
     let policy = object("networking.k8s.io/v1", "NetworkPolicy", "deny");
     for (job, objects, wanted) in [
         (&plain, vec![], "alone"),
@@ -90,7 +120,11 @@ fn a_job_stays_for_what_it_needs_in_its_namespace() {
         (&reads(false), vec![large], "large 128"),
         (&plain, vec![service("a")], "selected Service/a"),
         (&plain, vec![policy], "isolated NetworkPolicy/deny"),
-        (&plain, vec![object("example.org/v1", "Db", "x")], "operated Db/x"),
+        (
+            &plain,
+            vec![object("example.org/v1", "Db", "x")],
+            "operated Db/x",
+        ),
         (&plain, vec![service("outside")], "unreachable"),
         (&plain, web().into(), "undecided"),
     ] {
@@ -98,11 +132,17 @@ fn a_job_stays_for_what_it_needs_in_its_namespace() {
     }
     let binding = object("rbac.authorization.k8s.io/v1", "RoleBinding", "pods");
     let binding = with(binding, "subjects", json!([{"name": "default"}]));
-    assert_eq!(choice(&plain, &[], &[binding], Value::Null), "role RoleBinding/pods");
+    assert_eq!(
+        choice(&plain, &[], &[binding], Value::Null),
+        "role RoleBinding/pods"
+    );
     for (spec, wanted) in [
         (json!({"placement": {"sites": 2}}), "policy several sites"),
         (json!({"overrides": [{}]}), "policy overrides"),
-        (json!({"failover": {"mode": "exclusive"}}), "policy the failover mode exclusive"),
+        (
+            json!({"failover": {"mode": "exclusive"}}),
+            "policy the failover mode exclusive",
+        ),
         (json!({"failover": {"mode": "never"}}), "alone"),
     ] {
         assert_eq!(choice(&plain, &[], &[], spec), wanted);
@@ -125,7 +165,8 @@ fn beside_services_only_the_jobs_leave_that_cannot_start() {
     objects.push(job("pending", json!({})));
     let mut chooser = Chooser::new(&objects, &[], &Value::Null, Home::OneOfSeveral(free));
     let mut gpu = job("gpu", json!({}));
-    gpu["spec"]["template"]["spec"]["containers"][0]["resources"]["limits"] = json!({"nvidia.com/gpu": 1});
+    gpu["spec"]["template"]["spec"]["containers"][0]["resources"]["limits"] =
+        json!({"nvidia.com/gpu": 1});
     let small = job("a", json!({}));
     let notes = [&gpu, &small, &small, &small].map(|job| chooser.choose(job).to_string());
     assert_eq!(notes, ["alone", "services", "services", "alone"]);
@@ -146,11 +187,24 @@ fn jobs_that_stay_wait_for_capacity_in_their_application_and_ended_ones_make_way
         (Vec::from_iter(objects.iter().map(title)).join(" "), waits)
     };
     let before = [manifest_of(&done)];
-    assert_eq!(left(&before, 4, 9), ("Job/done Job/a Job/b Service/web".into(), false));
-    assert_eq!(left(&before, 3, 9), ("Job/a Job/b Service/web".into(), false));
+    assert_eq!(
+        left(&before, 4, 9),
+        ("Job/done Job/a Job/b Service/web".into(), false)
+    );
+    assert_eq!(
+        left(&before, 3, 9),
+        ("Job/a Job/b Service/web".into(), false)
+    );
     assert_eq!(left(&before, 2, 9), ("Job/a Service/web".into(), true));
-    assert_eq!(left(&before, 9, 3), ("Job/done Job/a Service/web".into(), true));
-    assert_eq!(left(&[], 9, 9).0, "Job/a Job/b Service/web", "it must not run again");
+    assert_eq!(
+        left(&before, 9, 3),
+        ("Job/done Job/a Service/web".into(), true)
+    );
+    assert_eq!(
+        left(&[], 9, 9).0,
+        "Job/a Job/b Service/web",
+        "it must not run again"
+    );
 }
 
 fn open(class: &str, priority: i64, created: u64) -> Job {
@@ -165,7 +219,11 @@ fn open(class: &str, priority: i64, created: u64) -> Job {
 
 fn planned<'a>(jobs: &[(&'a str, Job)], children: &[(&'a str, Child)]) -> Plan<'a> {
     let jobs = jobs.iter().map(|(name, job)| (*name, job)).collect();
-    plan(&jobs, &children.iter().map(|(name, one)| (*name, one)).collect(), 2)
+    plan(
+        &jobs,
+        &children.iter().map(|(name, one)| (*name, one)).collect(),
+        2,
+    )
 }
 
 fn child(job: u64, is_placed: bool) -> Child {
@@ -195,7 +253,11 @@ fn only_the_first_jobs_of_each_class_get_an_application() {
 #[test]
 fn an_application_goes_with_the_end_of_its_job_and_never_comes_back() {
     let mut jobs = ["ended", "again", "held", "paused"].map(|name| (name, open("a", 0, 1)));
-    (jobs[0].1.is_over, jobs[2].1.is_suspended, jobs[3].1.is_suspended) = (true, true, true);
+    (
+        jobs[0].1.is_over,
+        jobs[2].1.is_suspended,
+        jobs[3].1.is_suspended,
+    ) = (true, true, true);
     let children = [
         ("ended", child(1, true)),
         ("again", child(0, true)),
@@ -217,16 +279,34 @@ fn the_jobs_of_a_sweep_are_one_class() {
     let class = |pod| Job::of(&job("a", pod), 0).class;
     let task = |seed: &str| json!({"containers": [{"args": [seed]}]});
     assert_eq!(class(task("1")), class(task("2")));
-    assert_ne!(class(json!({})), class(json!({"nodeSelector": {"gpu": "a100"}})));
+    assert_ne!(
+        class(json!({})),
+        class(json!({"nodeSelector": {"gpu": "a100"}}))
+    );
 }
 
 #[test]
 fn a_job_takes_along_what_it_uses_and_the_policy_of_its_namespace() {
-    let account = with(object("v1", "ServiceAccount", "lab"), "imagePullSecrets", json!([{"name": "pull"}]));
-    let others = [("Secret", "pull"), ("Secret", "unused"), ("ConfigMap", "input")];
-    let objects = [&others.map(|(kind, name)| object("v1", kind, name))[..], &[account]].concat();
+    let account = with(
+        object("v1", "ServiceAccount", "lab"),
+        "imagePullSecrets",
+        json!([{"name": "pull"}]),
+    );
+    let others = [
+        ("Secret", "pull"),
+        ("Secret", "unused"),
+        ("ConfigMap", "input"),
+    ];
+    let objects = [
+        &others.map(|(kind, name)| object("v1", kind, name))[..],
+        &[account],
+    ]
+    .concat();
     let shared = Shared::new(objects.iter().zip(1..));
-    let job = job("a.1", json!({"serviceAccountName": "lab", "volumes": [{"configMap": {"name": "input"}}]}));
+    let job = job(
+        "a.1",
+        json!({"serviceAccountName": "lab", "volumes": [{"configMap": {"name": "input"}}]}),
+    );
     let mut inherited = Inheritance::of(&json!({
         "spec": {"source": {"manifests": [service("web")]}, "expose": [{}], "standby": {},
             "placement": {"require": ["country = DE"], "pin": {"site": "oslo", "volumes": "copy"}},
@@ -238,7 +318,12 @@ fn a_job_takes_along_what_it_uses_and_the_policy_of_its_namespace() {
     assert_eq!(new["metadata"]["name"], "job_a_1");
     assert_eq!(
         Vec::from_iter(manifests_of(&new).iter().map(title)),
-        ["ConfigMap/input", "Secret/pull", "ServiceAccount/lab", "Job/a.1"]
+        [
+            "ConfigMap/input",
+            "Secret/pull",
+            "ServiceAccount/lab",
+            "Job/a.1"
+        ]
     );
     assert_eq!(application(&job, Some(&new), (&inherited, &shared)), new);
     new["spec"]["source"].take();

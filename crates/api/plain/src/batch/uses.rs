@@ -17,7 +17,9 @@ const OF_CLUSTER: &str = "kube-root-ca.crt";
 pub(super) fn account(pod: &Value) -> &str {
     let names = ["serviceAccountName", "serviceAccount"].map(|field| pod[field].as_str());
     let mut names = names.into_iter().flatten();
-    names.find(|name| !name.is_empty()).unwrap_or(DEFAULT_ACCOUNT)
+    names
+        .find(|name| !name.is_empty())
+        .unwrap_or(DEFAULT_ACCOUNT)
 }
 
 /// The objects that a Job names, as `Kind/name`, each with whether its pods start without it.
@@ -45,7 +47,11 @@ pub fn of<'a>(job: &Value, find: impl Fn(&str) -> Option<&'a Value>) -> BTreeMap
             add(SECRET, &source["secretRef"], "name");
         }
         for variable in list(&container, "env") {
-            add(CONFIG_MAP, &variable["valueFrom"]["configMapKeyRef"], "name");
+            add(
+                CONFIG_MAP,
+                &variable["valueFrom"]["configMapKeyRef"],
+                "name",
+            );
             add(SECRET, &variable["valueFrom"]["secretKeyRef"], "name");
         }
     }

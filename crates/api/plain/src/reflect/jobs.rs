@@ -19,7 +19,12 @@ pub(super) fn show_site(job: &mut Value, stored: &Value, namespace: Namespace<'_
         let mut live = namespace.copies.iter().filter(|one| one.is_live(standing));
         live.find(|one| one.report(stored).is_some_and(|it| it.refusal.is_none()))
     };
-    let is_placed = || namespace.copies.iter().any(|one| one.standing != Standing::Ends);
+    let is_placed = || {
+        namespace
+            .copies
+            .iter()
+            .any(|one| one.standing != Standing::Ends)
+    };
     match having(Standing::Counts).or_else(|| having(Standing::StandsIn)) {
         Some(copy) => annotate(job, SITE, Some(copy.site.to_owned())),
         None if is_apart(job) && !has_ended(job) && !is_placed() => annotate(job, SITE, None),
@@ -42,7 +47,11 @@ pub(super) fn show_absent(job: &mut Value, seen: &Seen<'_>, end: Option<Progress
         status = crate::derived::job_status(job, end);
         status["conditions"][0]["lastTransitionTime"] = now.to_seconds_string().into();
     } else if was != is {
-        let (holds, reason) = if is { ("True", "JobSuspended") } else { ("False", "JobResumed") };
+        let (holds, reason) = if is {
+            ("True", "JobSuspended")
+        } else {
+            ("False", "JobResumed")
+        };
         let new = json!({"type": "Suspended", "status": holds, "reason": reason,
             "lastTransitionTime": now.to_seconds_string()});
         put_condition(&mut status, new);

@@ -9,7 +9,12 @@ use super::brief::paragraph;
 pub(super) fn text(app: &AppKey, job: &JobWhy, rest: Option<&str>) -> String {
     let at = job.site.as_ref().map(|site| format!(" at {site}"));
     let name = app.job().unwrap_or_default();
-    let headline = format!("Job {}/{name} {}{}", app.namespace, job.state, at.unwrap_or_default());
+    let headline = format!(
+        "Job {}/{name} {}{}",
+        app.namespace,
+        job.state,
+        at.unwrap_or_default()
+    );
     let mut text = paragraph("", &headline);
     for (label, line) in [("waits", job.waits.as_ref()), ("placed", Some(&job.placed))] {
         text.extend(line.map(|line| paragraph(&format!("  {label:9}"), line)));

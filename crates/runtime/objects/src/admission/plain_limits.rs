@@ -27,23 +27,38 @@ use crate::store::read_error;
 /// Why a Job is beyond the limits for all Jobs of its namespace, or could never start.
 fn job_refusal(catalog: &Catalog, quotas: &Quotas, write: &Write<'_>, key: &str) -> Option<String> {
     let (namespace, manifest) = (write.namespace(), manifest_of(write.object));
-    let (entries, own) = (jobs::entries(catalog, namespace), write.object.to_string().len());
+    let (entries, own) = (
+        jobs::entries(catalog, namespace),
+        write.object.to_string().len(),
+    );
     let others = entries.iter().filter(|(other, _)| other != key);
     let bytes = own + others.map(|(_, entry)| entry.value.len()).sum::<usize>();
-    let grows = write.old.is_none_or(|old| shares::grows(Some(old), write.object));
+    let grows = write
+        .old
+        .is_none_or(|old| shares::grows(Some(old), write.object));
     let advice = format!(
         "delete some (kubectl delete jobs -n {namespace} --field-selector status.succeeded=1), set ttlSecondsAfterFinished, or use another namespace"
     );
     if write.old.is_none() && entries.len() >= JOBS_MAX {
-        return Some(format!("a namespace has at most {JOBS_MAX} Jobs, finished ones included: {advice}"));
+        return Some(format!(
+            "a namespace has at most {JOBS_MAX} Jobs, finished ones included: {advice}"
+        ));
     } else if grows && bytes > JOBS_BYTES_MAX {
-        return Some(format!("the Jobs of the namespace would have {bytes} bytes, the limit is {JOBS_BYTES_MAX}: {advice}"));
+        return Some(format!(
+            "the Jobs of the namespace would have {bytes} bytes, the limit is {JOBS_BYTES_MAX}: {advice}"
+        ));
     } else if grows && own > BYTES_MAX {
-        return Some(format!("it has {own} bytes, the limit is {BYTES_MAX}: put large files into an image"));
+        return Some(format!(
+            "it has {own} bytes, the limit is {BYTES_MAX}: put large files into an image"
+        ));
     }
     let alone = json!({"metadata": {"name": JOB_PREFIX}, "spec": {"source": {"namespace": {}, "manifests": [manifest]}}});
-    let is_changed = write.old.is_none_or(|old| old["spec"] != write.object["spec"]);
-    quotas.refusal_by_itself(namespace, &alone).filter(|_| is_changed)
+    let is_changed = write
+        .old
+        .is_none_or(|old| old["spec"] != write.object["spec"]);
+    quotas
+        .refusal_by_itself(namespace, &alone)
+        .filter(|_| is_changed)
 }
 
 /// Refuses an object with which its namespace would grow beyond a limit.
@@ -67,7 +82,10 @@ pub(super) async fn check(
         let text = format!("{} {name:?} is forbidden: {why}", kind.plural);
         Err(ApiError::forbidden(text).about(&kind.group, &kind.plural, name))
     };
-    let entry = write.is_job().then(|| catalog.get(catalog.group_of(&app), &key)).flatten();
+    let entry = write
+        .is_job()
+        .then(|| catalog.get(catalog.group_of(&app), &key))
+        .flatten();
     let placed = Placed::of(object).or_else(|| jobs::placed(&key, entry.as_ref()?));
     if let Some(placed) = placed.filter(|_| write.is_job()) {
         job_refusal(catalog, quotas, write, &key).map_or(Ok(()), refuse)?;
@@ -104,10 +122,16 @@ pub(super) async fn check(
     let manifests = krake_node_catalog::kinds::manifests_of(&sent);
     let uids = BTreeSet::from_iter(manifests.iter().filter_map(|one| Some(origin(one)?.0)));
     let is_own = |one: &Value| own.is_some() && one["metadata"]["uid"] == object["metadata"]["uid"];
-    let is_sent = |one: &Value| one["metadata"]["uid"].as_str().is_some_and(|uid| uids.contains(uid));
+    let is_sent = |one: &Value| {
+        one["metadata"]["uid"]
+            .as_str()
+            .is_some_and(|uid| uids.contains(uid))
+    };
     objects.retain(|one| Placed::of(one).is_none() || is_sent(one) || is_own(one));
     let old = bundle::of(&objects, manifests);
-    match objects.iter().position(|one| is_own(one) || title(one) == title(object) && one["apiVersion"] == object["apiVersion"]) {
+    match objects.iter().position(|one| {
+        is_own(one) || title(one) == title(object) && one["apiVersion"] == object["apiVersion"]
+    }) {
         Some(at) => objects[at] = object.clone(),
         None => objects.push(object.clone()),
     }

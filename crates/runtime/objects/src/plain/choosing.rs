@@ -56,7 +56,9 @@ pub(super) fn choose(
     is_quiet: bool,
 ) -> Result<Choices, RecordError> {
     let age = |entry: &Entry| Duration::from_millis(now().millis_since(entry.created.timestamp()));
-    let ripe = undecided.iter().filter(|(_, entry)| is_quiet || age(entry) >= BUSY_TIME);
+    let ripe = undecided
+        .iter()
+        .filter(|(_, entry)| is_quiet || age(entry) >= BUSY_TIME);
     let (mut ripe, mut choices) = (Vec::from_iter(ripe), Choices::default());
     if ripe.is_empty() {
         return Ok(choices);
@@ -64,9 +66,15 @@ pub(super) fn choose(
     ripe.sort_by_key(|(_, entry)| entry.created);
     let application = contents.application.as_ref().unwrap_or(&Value::Null);
     let home = home(federation, namespace, application).unwrap_or_default();
-    let mut chooser = Chooser::new(&contents.objects, &contents.rights, &application["spec"], home);
+    let mut chooser = Chooser::new(
+        &contents.objects,
+        &contents.rights,
+        &application["spec"],
+        home,
+    );
     for (key, entry) in ripe {
-        let (mut job, is_patient): (Value, _) = (records::read(key, &entry.value)?, age(entry) < PATIENCE);
+        let (mut job, is_patient): (Value, _) =
+            (records::read(key, &entry.value)?, age(entry) < PATIENCE);
         let placed = match chooser.choose(&job) {
             Placed::Stays(Tie::Missing, _) if is_patient && !is_quiet => continue,
             Placed::Undecided if is_patient => continue,

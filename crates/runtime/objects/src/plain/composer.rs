@@ -144,10 +144,16 @@ impl Reconciler for Composer {
                 || (key.starts_with(records::WHOLES) && name == APP)
                 || (records::is_written(key) && affects_sites(change))
             {
-                let note = change.entry.as_ref().and_then(|entry| jobs::placed(key, entry));
+                let note = change
+                    .entry
+                    .as_ref()
+                    .and_then(|entry| jobs::placed(key, entry));
                 let mut changed_at = self.changed_at.lock();
-                let is_written = change.entry.is_some() && (note.is_none() || change.previous.is_none());
-                if note == Some(Placed::Undecided) || is_written && changed_at.contains_key(&namespace) {
+                let is_written =
+                    change.entry.is_some() && (note.is_none() || change.previous.is_none());
+                if note == Some(Placed::Undecided)
+                    || is_written && changed_at.contains_key(&namespace)
+                {
                     changed_at.insert(namespace.clone(), Instant::now());
                 }
                 self.enqueue(namespace, QUIET);
@@ -165,7 +171,9 @@ impl Reconciler for Composer {
             again = self.sync(namespace).await?;
         }
         if again.is_none() {
-            self.changed_at.lock().retain(|other, at| other != namespace || at.elapsed() < QUIET);
+            self.changed_at
+                .lock()
+                .retain(|other, at| other != namespace || at.elapsed() < QUIET);
         }
         Ok(again.into())
     }
@@ -267,7 +275,12 @@ impl Composer {
         apart.retain(|(key, entry)| jobs::placed(key, entry) == Some(Placed::Undecided));
         let last = self.changed_at.lock().get(namespace).copied();
         let left = last.map_or(Duration::ZERO, |at| QUIET.saturating_sub(at.elapsed()));
-        let choices = choosing::choose(&self.federation, (namespace, &contents), &apart, left.is_zero())?;
+        let choices = choosing::choose(
+            &self.federation,
+            (namespace, &contents),
+            &apart,
+            left.is_zero(),
+        )?;
         // A Job that has changed meanwhile must not hold back the other objects.
         let noted = self.propose(namespace, &choices.notes).await;
         if noted.is_ok() {
@@ -282,7 +295,10 @@ impl Composer {
 
     /// Leaves out the Jobs for which the Application has no capacity. Returns whether some wait.
     fn leave_out_jobs(&self, namespace: &str, contents: &mut Contents) -> bool {
-        let (quotas, old) = (&self.store.quotas, contents.application.as_ref().unwrap_or(&Value::Null));
+        let (quotas, old) = (
+            &self.store.quotas,
+            contents.application.as_ref().unwrap_or(&Value::Null),
+        );
         let has_quota = quotas.apply_to(namespace);
         let is_within_quota = |manifests: &[Value]| {
             let refusal = || {
@@ -292,8 +308,16 @@ impl Composer {
             };
             !has_quota || refusal().is_none()
         };
-        let (count, most) = (contents.objects.len(), PLAIN_OBJECTS_MAX.saturating_sub(contents.rights.len()));
-        let waits = choice::leave_out(&mut contents.objects, manifests_of(old), most, is_within_quota);
+        let (count, most) = (
+            contents.objects.len(),
+            PLAIN_OBJECTS_MAX.saturating_sub(contents.rights.len()),
+        );
+        let waits = choice::leave_out(
+            &mut contents.objects,
+            manifests_of(old),
+            most,
+            is_within_quota,
+        );
         contents.has_other_jobs |= contents.objects.len() < count;
         waits
     }
@@ -406,7 +430,11 @@ pub(super) async fn write_application(
     restricted::note_earlier(old.unwrap_or(&Value::Null), &mut new, || None);
     let replaces = old.map(|old| Revision::from_number(revision_of(old)));
     let written = match holding {
-        Some(own) => store.put_signed((own, &KIND, Writer::Composer), new, (replaces, None)).await,
+        Some(own) => {
+            store
+                .put_signed((own, &KIND, Writer::Composer), new, (replaces, None))
+                .await
+        }
         None => store.put((&KIND, Writer::Composer), new, replaces).await,
     };
     written.map(drop)

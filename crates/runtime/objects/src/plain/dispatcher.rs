@@ -75,7 +75,10 @@ fn refresh<T>(
 ) -> Result<(), RecordError> {
     known.retain(|key, _| entries.binary_search_by(|one| one.0.cmp(key)).is_ok());
     for (key, entry) in entries {
-        if known.get(&key).is_none_or(|(revision, _)| *revision != entry.modified) {
+        if known
+            .get(&key)
+            .is_none_or(|(revision, _)| *revision != entry.modified)
+        {
             let object = records::read(&key, &entry.value)?;
             known.insert(key, (entry.modified, read(&object, &entry)));
         }
@@ -103,12 +106,15 @@ impl Reconciler for Dispatcher {
             let prefix = records::kind_prefix(jobs::PLURAL);
             self.queue.extend(catalog.namespaces_under(*group, &prefix));
             let others = catalog.namespaces_under(*group, APPLICATIONS).into_iter();
-            self.queue.extend(others.filter(|one| stored::job_application(catalog, one).is_some()));
+            self.queue
+                .extend(others.filter(|one| stored::job_application(catalog, one).is_some()));
         }
     }
 
     fn elected(&self, groups: &[GroupId]) {
-        self.known.lock().retain(|namespace, _| self.leads(namespace));
+        self.known
+            .lock()
+            .retain(|namespace, _| self.leads(namespace));
         self.resync(groups);
     }
 
@@ -155,25 +161,39 @@ impl Dispatcher {
     }
 
     fn leads(&self, namespace: &str) -> bool {
-        self.catalog().leads(self.catalog().group_of(&app_of(namespace)))
+        self.catalog()
+            .leads(self.catalog().group_of(&app_of(namespace)))
     }
 
     /// Reads what has changed. Returns whether it is known where the namespace's Services resolve.
     fn read(&self, namespace: &str, known: &mut Known) -> Result<bool, RecordError> {
         let (catalog, app) = (self.catalog(), app_of(namespace));
         let list = |plural: &str, begin: &str| {
-            catalog.list(catalog.group_of(&app), &records::object_key(plural, namespace, begin))
+            catalog.list(
+                catalog.group_of(&app),
+                &records::object_key(plural, namespace, begin),
+            )
         };
-        refresh(&mut known.children, list("applications", JOB_PREFIX), |one, _| Child::of(one))?;
+        refresh(
+            &mut known.children,
+            list("applications", JOB_PREFIX),
+            |one, _| Child::of(one),
+        )?;
         refresh(&mut known.jobs, list(jobs::PLURAL, ""), |job, entry| {
             (Placed::of(job) == Some(Placed::Alone)).then(|| Job::of(job, entry.created.number()))
         })?;
         let mut own = list("applications", APP);
         own.retain(|(key, _)| last_part(key) == APP);
         refresh(&mut known.policy, own, |one, _| Inheritance::of(one))?;
-        let policy = known.policy.values().next().map(|(_, policy)| policy.clone());
+        let policy = known
+            .policy
+            .values()
+            .next()
+            .map(|(_, policy)| policy.clone());
         let mut inherited = policy.unwrap_or_else(|| Inheritance::of(&Value::Null));
-        let Some((sites, all)) = jobs::resolving(&self.federation, namespace, inherited.home.as_deref()) else {
+        let Some((sites, all)) =
+            jobs::resolving(&self.federation, namespace, inherited.home.as_deref())
+        else {
             return Ok(false);
         };
         // If the Services resolve together at no site, the Job cannot need all of them.
@@ -192,49 +212,85 @@ impl Dispatcher {
 
     async fn sync(&self, namespace: &str, known: &mut Known) -> anyhow::Result<()> {
         let (catalog, is_complete) = (self.catalog(), self.read(namespace, known)?);
-        let name = |key: &str| AppKey::new(namespace, last_part(key)).job().unwrap_or_default();
+        let name = |key: &str| {
+            AppKey::new(namespace, last_part(key))
+                .job()
+                .unwrap_or_default()
+        };
         let names = Vec::from_iter(known.children.keys().map(|key| name(key)));
         let children = names.iter().zip(known.children.values());
         let children = BTreeMap::from_iter(children.map(|(name, (_, one))| (&**name, one)));
-        let jobs = known.jobs.iter().filter_map(|(key, (_, job))| Some((last_part(key), job.as_ref()?)));
+        let jobs = known
+            .jobs
+            .iter()
+            .filter_map(|(key, (_, job))| Some((last_part(key), job.as_ref()?)));
         // A crowded shard gets no more of this namespace than it needs to work off its Jobs.
         let refusal = shares::refusal(catalog, catalog.group_of(&app_of(namespace)), namespace);
-        let plan = plan(&jobs.collect(), &children, refusal.map_or(WAITING_OF_CLASS, |_| 1));
+        let plan = plan(
+            &jobs.collect(),
+            &children,
+            refusal.map_or(WAITING_OF_CLASS, |_| 1),
+        );
         let deletions = join_all(plan.deleted.iter().map(|name| self.delete(namespace, name)));
         if !is_complete {
             deletions.await;
             anyhow::bail!("it is not known yet where the Services of the namespace resolve");
         }
         let revisions = |name: &str| {
-            let job = known.jobs.get(&records::object_key(jobs::PLURAL, namespace, name))?;
-            let child = known.children.get(&*records::app_key(&app_of_job(namespace, name)))?;
+            let job = known
+                .jobs
+                .get(&records::object_key(jobs::PLURAL, namespace, name))?;
+            let child = known
+                .children
+                .get(&*records::app_key(&app_of_job(namespace, name)))?;
             Some((name.to_owned(), [job.0, child.0]))
         };
         let mut compared = BTreeMap::from_iter(plan.kept.iter().filter_map(|name| revisions(name)));
-        let changed = compared.iter().filter(|(name, now)| known.compared.get(*name) != Some(now));
+        let changed = compared
+            .iter()
+            .filter(|(name, now)| known.compared.get(*name) != Some(now));
         let changed = Vec::from_iter(changed.map(|(name, _)| name.clone()));
         let common = (&known.common.0, &known.common.1);
         let (deleted, created, updated) = tokio::join!(
             deletions,
             self.create(namespace, &plan.created, common),
-            join_all(changed.iter().map(|name| self.update(namespace, name, common))),
+            join_all(
+                changed
+                    .iter()
+                    .map(|name| self.update(namespace, name, common))
+            ),
         );
-        for (name, _) in changed.iter().zip(&updated).filter(|(_, done)| done.is_err()) {
+        for (name, _) in changed
+            .iter()
+            .zip(&updated)
+            .filter(|(_, done)| done.is_err())
+        {
             compared.remove(name);
         }
         known.compared = compared;
-        deleted.into_iter().chain(updated).chain([created]).collect()
+        deleted
+            .into_iter()
+            .chain(updated)
+            .chain([created])
+            .collect()
     }
 
     /// The stored Job, unless it has changed into one that must not start.
     fn job(&self, namespace: &str, name: &str) -> Option<Value> {
         let key = records::object_key(jobs::PLURAL, namespace, name);
-        let entry = self.catalog().get(self.catalog().group_of(&app_of(namespace)), &key)?;
+        let entry = self
+            .catalog()
+            .get(self.catalog().group_of(&app_of(namespace)), &key)?;
         let job: Value = records::read(&key, &entry.value).ok()?;
         (Placed::of(&job) == Some(Placed::Alone) && !Job::of(&job, 0).is_over).then_some(job)
     }
 
-    async fn create(&self, namespace: &str, names: &[&str], common: (&Inheritance, &Shared)) -> anyhow::Result<()> {
+    async fn create(
+        &self,
+        namespace: &str,
+        names: &[&str],
+        common: (&Inheritance, &Shared),
+    ) -> anyhow::Result<()> {
         let quotas = &self.store.quotas;
         let write = async |new: Value| write_application(&self.store, new, None, None).await;
         let new = names.iter().filter_map(|name| {
@@ -257,9 +313,17 @@ impl Dispatcher {
         Ok(())
     }
 
-    async fn update(&self, namespace: &str, name: &str, common: (&Inheritance, &Shared)) -> anyhow::Result<()> {
+    async fn update(
+        &self,
+        namespace: &str,
+        name: &str,
+        common: (&Inheritance, &Shared),
+    ) -> anyhow::Result<()> {
         let old = stored::application_named(self.catalog(), &app_of_job(namespace, name));
-        let (job, old) = self.job(namespace, name).zip(old).context("the Job has changed")?;
+        let (job, old) = self
+            .job(namespace, name)
+            .zip(old)
+            .context("the Job has changed")?;
         let new = child::application(&job, Some(&old), common);
         if new != old && job["metadata"]["uid"] == Child::of(&old).job {
             write_application(&self.store, new, Some(&old), None).await?;

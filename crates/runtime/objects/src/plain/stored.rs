@@ -130,5 +130,7 @@ pub(crate) fn has_application(catalog: &Catalog, namespace: &str) -> bool {
 
 /// Whether a namespace has plain objects, or their Application.
 pub(crate) fn has_any(catalog: &Catalog, namespace: &str) -> bool {
-    example(catalog, namespace).is_some() || has_application(catalog, namespace) || job_application(catalog, namespace).is_some()
+    example(catalog, namespace).is_some()
+        || has_application(catalog, namespace)
+        || job_application(catalog, namespace).is_some()
 }

@@ -165,10 +165,12 @@ impl Adoptions {
         );
         (plan.obstacles).extend(here.iter().filter_map(|app| app.obstacle(&freeze.target)));
         let catalog = &self.federation.catalog;
-        let open = jobs::entries(catalog, namespace).into_iter().find(|(key, entry)| {
-            let job = || krake_node_catalog::catalog::parse(key, entry).unwrap_or_default();
-            jobs::is_apart(key, entry) && !krake_workload::shipped::has_ended(&job())
-        });
+        let open = jobs::entries(catalog, namespace)
+            .into_iter()
+            .find(|(key, entry)| {
+                let job = || krake_node_catalog::catalog::parse(key, entry).unwrap_or_default();
+                jobs::is_apart(key, entry) && !krake_workload::shipped::has_ended(&job())
+            });
         plan.obstacles.extend(open.map(|(key, _)| {
             let name = records::object_names(&key).1;
             format!("Job {name} is placed by itself, and has not ended: wait for such Jobs, or delete them")

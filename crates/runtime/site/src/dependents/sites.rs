@@ -62,7 +62,10 @@ impl Sites {
             let groups = catalog.shard_groups().into_iter();
             let all = Vec::from_iter(groups.flat_map(|group| catalog.list(group, &prefix)));
             let used = BTreeSet::from_iter(all.iter().filter_map(|(_, entry)| jobs::site(entry)));
-            let members = catalog.members().into_iter().map(|one| (one.node, one.site.name));
+            let members = catalog
+                .members()
+                .into_iter()
+                .map(|one| (one.node, one.site.name));
             sites.extend(members.filter(|(_, site)| used.contains(&**site)));
         } else if kind == DependentKind::Claim {
             let prefix = records::object_key(volumes::PLURAL, namespace.unwrap_or_default(), "");

@@ -1,0 +1,68 @@
+//! A sweep of plain Jobs with real containers uses three sites, and outlives one of them.
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use krake_testnet::containers::IMAGE;
+use krake_tests::{Testnet, succeeded, wait_for};
+use krake_workload::list;
+use serde_json::{Value, json};
+
+const SOON: Duration = Duration::from_secs(300);
+
+#[test]
+fn a_sweep_that_shares_a_config_map_and_a_secret_succeeds_although_a_site_dies() {
+    let net = Testnet::up(&["--kube", "containers", "--sites", "3"]);
+    let node = &net.sites()[0];
+    let kubectl = |line: &str| node.kubectl(&Vec::from_iter(line.split(' ')));
+    // Each Kubernetes node takes one Job at a time.
+    let machines = net
+        .sites()
+        .iter()
+        .map(|site| site.cluster_get(&["nodes"]).unwrap());
+    let count = machines.map(|all| list(&all, "items").len()).sum::<usize>() * 2;
+    let container = json!({"name": "c", "image": IMAGE,
+        "command": ["sh", "-c", "sleep 15; echo $GREETING $(cat /key/word)"],
+        "envFrom": [{"configMapRef": {"name": "input"}}],
+        "volumeMounts": [{"name": "key", "mountPath": "/key"}]});
+    let apart = json!({"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"run": "sweep"}}});
+    let pod = json!({"restartPolicy": "Never", "containers": [container],
+        "affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [apart]}},
+        "volumes": [{"name": "key", "secret": {"secretName": "key"}}]});
+    let job = |number| {
+        json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": format!("sweep-{number}")},
+        "spec": {"template": {"metadata": {"labels": {"run": "sweep"}}, "spec": pod}}})
+    };
+    let mut items = Vec::from_iter((0..count).map(job));
+    items.push(json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "input"}, "data": {"GREETING": "hello"}}));
+    items.push(json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "key"}, "stringData": {"word": "world"}}));
+    succeeded(&node.kubectl_apply(&json!({"apiVersion": "v1", "kind": "List", "items": items})));
+
+    wait_for("Jobs run at three sites", SOON, || {
+        let jobs = node.get(&["jobs"])?;
+        let running = list(&jobs, "items")
+            .iter()
+            .filter(|job| job["status"]["ready"] == 1);
+        let site = |job: &Value| job["metadata"]["labels"]["krake.dev/site"].to_string();
+        (BTreeSet::from_iter(running.map(site)).len() == 3).then_some(())
+    });
+    net.run(&["chaos", "kill", "stockholm"]);
+    succeeded(&kubectl(
+        "wait --for=condition=complete jobs --all --timeout=280s",
+    ));
+    let table = succeeded(&kubectl("get jobs -o wide --no-headers"));
+    let lines = Vec::from_iter(table.lines().filter(|line| !line.ends_with("stockholm")));
+    assert!(lines.len() > count / 2, "{table}");
+    for line in lines {
+        assert!(
+            line.contains("Complete") && (line.ends_with("dresden") || line.ends_with("paris")),
+            "{table}"
+        );
+        let name = line.split(' ').next().unwrap();
+        assert_eq!(
+            succeeded(&kubectl(&format!("logs job/{name}"))),
+            "hello world\n"
+        );
+    }
+}

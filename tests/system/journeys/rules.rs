@@ -37,6 +37,7 @@ pub(crate) fn check(team: &mut Team, scene: &Scene<'_>, shell: &Shell) -> Result
         return Ok(());
     };
     jobs_run_once(team, release, scene);
+    batches_end(team, release, scene)?;
     data_is_the_newest(team, scene)?;
     health_is_true(team, release, scene)?;
     policy_holds(team, release, scene)?;
@@ -195,6 +196,23 @@ fn data_is_the_newest(team: &mut Team, scene: &Scene<'_>) -> Result<()> {
         if used.len() <= team.sites {
             *known = used;
         }
+    }
+    Ok(())
+}
+
+/// No Job of a batch starves while all sites are open to it.
+fn batches_end(team: &Team, release: &Release, scene: &Scene<'_>) -> Result<()> {
+    let is_open = team
+        .country
+        .or(team.pin)
+        .or(scene.sites.dead)
+        .or(scene.sites.drained)
+        .is_none();
+    for (name, _) in release.jobs.iter().filter(|(_, job)| *job == Job::Swept) {
+        ensure!(
+            !is_open || team.memory.ended.contains_key(name),
+            "{name} has not ended"
+        );
     }
     Ok(())
 }

@@ -27,6 +27,9 @@ enum Step {
     Move,
 }
 
+/// The Jobs that follow a plain one in its file.
+const BATCH: usize = 6;
+
 /// The steps of a team that has installed its release, with their weights.
 const STEPS: [(Step, u32); 12] = [
     (Step::Upgrade, 3),
@@ -235,13 +238,23 @@ impl Team {
             }
             Step::Add(job) => {
                 let name = format!("{job:?}-{}", self.steps).to_lowercase();
+                let known = release.jobs.len();
                 release.jobs.push((name.clone(), job));
                 if self.uses_helm {
+                    let batch = (0..BATCH).filter(|_| matches!(job, Job::Short | Job::Large));
+                    release
+                        .jobs
+                        .extend(batch.map(|number| (format!("{name}-{number}"), Job::Swept)));
+                    let new = release.jobs[known..]
+                        .iter()
+                        .map(|(name, job)| job.manifest(name));
+                    let file =
+                        json!({"apiVersion": "v1", "kind": "List", "items": Vec::from_iter(new)});
                     self.release = Some(release);
                     return self.must(
                         shell,
                         "kubectl",
-                        &format!("create --validate=false -f - <<<'{}'", job.manifest(&name)),
+                        &format!("create --validate=false -f - <<<'{file}'"),
                     );
                 }
             }

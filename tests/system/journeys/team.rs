@@ -21,6 +21,8 @@ pub(crate) enum Job {
     Large,
     /// It is short, and no site can run all its pods at once.
     Huge,
+    /// It is short, and one of several in a file.
+    Swept,
 }
 
 /// The part that a rollback takes back.
@@ -58,6 +60,7 @@ impl Job {
         let (pods, cpu) = match self {
             Self::Large => (7, "8"),
             Self::Huge => (13, "8"),
+            Self::Swept => (1, "4"),
             _ => (1, "0"),
         };
         let mut marks =

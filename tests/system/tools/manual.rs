@@ -36,6 +36,10 @@ fn the_tour_of_the_readme_works_in_its_order() {
 
     reader.sees("get deployments,pods", &["deployment.apps/web", "objects"]);
     reader.sees("get pods -A", &["\nweb "]);
+    reader.sees("examples/sweep.yaml", &["job.batch/sweep-100 created"]);
+    reader.sees("get jobs", &["SITE", "sweep-100"]);
+    reader.sees("why job", &["Job lab/sweep-100 waits"]);
+    reader.sees("condition=complete", &["job.batch/sweep-100 condition met"]);
     reader.sees("apply --name till", &["till", "Running"]);
     reader.sees("plan -f", &["default/blog"]);
     reader.sees("apply -f app.yaml", &["blog created", "Running"]);

@@ -28,7 +28,7 @@ pub(crate) fn commands<'a>(mut lines: impl Iterator<Item = &'a str>) -> Vec<Stri
     let mut commands = Vec::new();
     while let Some(line) = lines.next() {
         let mut command = line.to_owned();
-        while line.starts_with("for ") && !command.ends_with("\ndone") || command.ends_with('\\') {
+        while line.starts_with("for ") && !command.contains("\ndone") || command.ends_with('\\') {
             command = format!(
                 "{command}\n{}",
                 lines.next().expect("the rest of the command")

@@ -12,8 +12,8 @@ use krake_node_objects::plain::jobs;
 use krake_plain::batch::Placed;
 use krake_plain::batch::child::{self, Inheritance, Shared};
 use krake_plain::batch::dispatch::{Child, Job};
-use krake_workload::list;
-use krake_workload::shipped::{has_ended, origin};
+use krake_workload::jobs::Progress;
+use krake_workload::shipped::origin;
 use serde_json::Value;
 
 use super::ApiParts;
@@ -63,7 +63,9 @@ fn turn(parts: &ApiParts, app: &AppKey, (job, own): (&Value, &Job)) -> (String, 
         let job = Job::of(&catalog::parse(&key, &entry)?, entry.created.number());
         Some((records::object_names(&key).1, job))
     });
-    let ahead = open.filter(|(_, one)| !one.is_over && !one.is_suspended && one.turn < own.turn);
+    let ahead = open.filter(|(_, one)| {
+        !one.is_over && one.progress == Progress::Waiting && one.turn < own.turn
+    });
     let mut ahead = Vec::from_iter(ahead);
     ahead.sort_by_key(|(_, one)| one.turn);
     let count = match ahead.len() {
@@ -102,14 +104,12 @@ pub(super) fn explain(parts: &ApiParts, app: &AppKey) -> Option<(JobWhy, Option<
     let entry = catalog.get(catalog.group_of(app), &key)?;
     let job: Value = catalog::parse(&key, &entry)?;
     let (placed, own) = (Placed::of(&job), Job::of(&job, entry.created.number()));
-    let has_failed = |one: &Value| one["type"] == "Failed" && one["status"] == "True";
-    let is_running = job["status"]["ready"].as_u64() > Some(0);
-    let state = match has_ended(&job) {
-        true if list(&job["status"], "conditions").iter().any(has_failed) => "has failed",
-        true => "has succeeded",
-        false if own.is_suspended => "is suspended",
-        false if is_running => "runs",
-        false => "waits",
+    let state = match own.progress {
+        Progress::Failed => "has failed",
+        Progress::Succeeded => "has succeeded",
+        Progress::Suspended => "is suspended",
+        Progress::Running => "runs",
+        Progress::Waiting => "waits",
     };
     let is_sent = || {
         let application = catalog.read(&records::app_key(&app_of(namespace)));
@@ -121,7 +121,7 @@ pub(super) fn explain(parts: &ApiParts, app: &AppKey) -> Option<(JobWhy, Option<
     let (waits, more) = match &placed {
         _ if own.is_over => (None, None),
         Some(Placed::Alone) if site.is_some() => (None, Some(app.clone())),
-        Some(Placed::Alone) if !own.is_suspended => {
+        Some(Placed::Alone) if own.progress != Progress::Suspended => {
             let (waits, more) = turn(parts, app, (&job, &own));
             (Some(waits), more)
         }

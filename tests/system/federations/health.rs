@@ -117,7 +117,9 @@ fn a_job_that_has_ended_needs_nothing_and_does_not_run_again() {
     )));
     prints(net, "get apps -n plain", &["Failed", "degraded"]);
 
-    succeeded(&node(net).apply(&job("hook", "model", &json!({}))));
+    let mut hook = job("hook", "model", &json!({}));
+    hook["metadata"]["annotations"]["helm.sh/hook"] = "pre-install".into();
+    succeeded(&node(net).apply(&hook));
     prints(net, "get apps -n model", &["Succeeded", "healthy"]);
     let mut model = deployment("model");
     model["spec"]["template"]["spec"]["containers"][0]["resources"]["limits"] =

@@ -160,11 +160,13 @@ fn jobs_beside_other_workloads_wait_at_their_site_through_drift_and_a_restart() 
         add_manifest(&mut shop, manifest);
     }
     succeeded(&node(net).apply(&shop));
-    succeeded(&node(net).request(
-        http::Method::POST,
-        "/apis/batch/v1/namespaces/default/jobs",
-        Some(&job("plain", "10m")),
-    ));
+    let mut plain = job("plain", "10m");
+    plain["metadata"]["annotations"]["krake.dev/with-namespace"] = "true".into();
+    for job in [plain, job("alone", "10m")] {
+        let path = "/apis/batch/v1/namespaces/default/jobs";
+        succeeded(&node(net).request(http::Method::POST, path, Some(&job)));
+    }
+    job_is(net, "job_alone", "alone", JobState::Waiting);
     let plan = job_is(net, "shop", "index", JobState::Waiting);
     job_is(net, "objects", "plain", JobState::Waiting);
     let running = until(net, "shop", "runs", |app| {
@@ -200,6 +202,14 @@ fn jobs_beside_other_workloads_wait_at_their_site_through_drift_and_a_restart() 
     succeeded(&ctl(net, "start objects --job plain"));
     job_is(net, "shop", "index", JobState::Ended);
     job_is(net, "objects", "plain", JobState::Ended);
+    assert!(
+        in_cluster(net, "alone").is_none(),
+        "it chooses site and hour together"
+    );
+    succeeded(&ctl(net, "start objects --job alone"));
+    node(net).watch(&["jobs", "alone"], "it completes", SOON, |job| {
+        job["status"]["succeeded"].as_u64()
+    });
     repaired();
     for (name, is_suspended) in [("index", false), ("plain", false), ("paused", true)] {
         let job = in_cluster(net, name).unwrap();

@@ -185,7 +185,8 @@ pub fn of(app: &Value, view: &View) -> Assessment {
     let mut rules = Rules {
         key: name_of(app).unwrap_or_else(|| AppKey::new("NAMESPACE", "NAME")),
         timeout: krake_spec::ready_timeout(&app["spec"], view.ready_timeout),
-        batch: Progress::of_all(manifests, status, is_current),
+        batch: Progress::of_all(manifests, status, is_current)
+            .or_else(|| Some(Progress::of_summary(app)?.0)),
         found: Vec::new(),
         expires: None,
         app,

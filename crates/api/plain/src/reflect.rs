@@ -131,7 +131,7 @@ fn kind(object: &Value) -> &str {
 }
 
 /// Sets or removes an annotation.
-fn annotate(object: &mut Value, key: &str, text: Option<String>) {
+pub fn annotate(object: &mut Value, key: &str, text: Option<String>) {
     let metadata = &mut object["metadata"];
     if let Some(text) = text {
         metadata["annotations"][key] = text.into();

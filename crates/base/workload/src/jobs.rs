@@ -9,7 +9,7 @@ use std::time::Duration;
 use krake_model::ApplicationSpec;
 use serde_json::Value;
 
-pub use self::progress::Progress;
+pub use self::progress::{Progress, SUMMARY};
 pub use self::schedule::next_run;
 pub use self::timing::{
     DURATION, FINISH_WITHIN, JobOutline, Schedule, Timing, is_suspended_by_user,

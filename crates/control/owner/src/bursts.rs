@@ -50,12 +50,12 @@ impl Urgency {
     }
 
     /// How long an application waits for its turn, and for one answer. One that runs must notice the
-    /// loss of its site meanwhile.
+    /// loss of its site meanwhile. A failover waits for its answer while the site answers others.
     pub const fn waits(self) -> [Duration; 2] {
         match self {
             Self::Normal => [Duration::MAX, Duration::from_secs(10)],
             Self::Optional => [Duration::from_secs(3); 2],
-            Self::Failover => [Duration::from_secs(20), Duration::from_secs(3)],
+            Self::Failover => [Duration::from_secs(20), Duration::MAX],
         }
     }
 

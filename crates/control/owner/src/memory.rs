@@ -352,11 +352,11 @@ impl Memory {
         }
     }
 
-    /// Notes a reservation for which the owner has stopped waiting. Only an application that has no
-    /// other site takes it.
+    /// Notes a reservation for which the owner has stopped waiting. An application takes it if it
+    /// has no other site, or has not given that site up. Otherwise it would ask without end.
     pub fn reserved_late(&mut self, target: Target, decision: DecisionRecord) {
-        if self.slots.is_empty() && (self.search.waiting.is_some() || self.copies.nodes.is_empty())
-        {
+        let is_homeless = self.search.waiting.is_some() || self.copies.nodes.is_empty();
+        if self.slots.is_empty() && (is_homeless || !self.backoff.refusals.contains_key(&target)) {
             self.ask_again(&|at| *at == target);
             self.reserved(target, decision);
         } else {

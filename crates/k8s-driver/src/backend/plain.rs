@@ -359,7 +359,11 @@ impl Inner {
                 return Ok(());
             }
         }
-        if is_earlier && !self.remove_object(ledger.uid, &object, namespace).await? {
+        if is_earlier
+            && !self
+                .remove_object(ledger.uid, &object, namespace, false)
+                .await?
+        {
             let message = format!("the earlier {object} is still being removed");
             return Err(BackendError::new(Code::Busy, message));
         }

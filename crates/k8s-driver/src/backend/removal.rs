@@ -97,19 +97,20 @@ impl Inner {
             .app_with(uid)
             .is_some_and(|app| is_shared(&app, object))
         {
-            return self.remove_object(uid, object, namespace).await;
+            return self.remove_object(uid, object, namespace, true).await;
         }
         let _turn = self.sharing.read().await;
         Ok(self.leave_to_others(uid, object, namespace)
-            || self.remove_object(uid, object, namespace).await?)
+            || self.remove_object(uid, object, namespace, true).await?)
     }
 
-    /// The same, also if others share the object.
+    /// The same, also if others share the object. Only with `may_keep`, a Job stays for its log.
     pub(super) async fn remove_object(
         &self,
         uid: AppUid,
         object: &ObjectRef,
         namespace: &str,
+        may_keep: bool,
     ) -> Result<bool, BackendError> {
         let resource = self
             .cluster
@@ -153,7 +154,7 @@ impl Inner {
                 .is_some_and(|app| may_inherit(&app, object, &found));
         if !ours
             || self.holds_kept_claim(object, &found).await?
-            || self.keep_ended((uid, object), &api, &found).await?
+            || may_keep && self.keep_ended((uid, object), &api, &found).await?
         {
             return Ok(true);
         }

@@ -97,6 +97,8 @@ pub fn application() -> Kind {
     Kind {
         status: true,
         read_only: false,
+        // Those of Jobs have a `_`. Admission checks the names of new ones.
+        free_names: true,
         categories: vec!["all".to_owned()],
         schema: Some(schemas::application()),
         columns: columns::application(),

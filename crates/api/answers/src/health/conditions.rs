@@ -212,6 +212,18 @@ impl Rules<'_> {
 
     /// A plain Job beside a service has its own status, and says nothing about the service.
     fn failed_jobs(&mut self) {
+        if let Some((_, Some(job))) = Progress::of_summary(self.app) {
+            let help = format!(
+                "`kubectl logs job/{job} -n {}` shows its output; create the Job again, or delete it",
+                self.key.namespace
+            );
+            self.report(
+                Degraded,
+                &format!("has a failed Job: Job/{job}"),
+                help,
+                None,
+            );
+        }
         let failed = &self.status.failed_jobs;
         if failed.is_empty() || self.is_composed() && self.batch.is_none() {
             return;

@@ -148,7 +148,8 @@ impl<'a> Chooser<'a> {
             ),
         ];
         let policy = policy.into_iter().find(|(has, _)| *has);
-        let operated = || sent().find(|one| group_of(one).is_some() && !is_optional(one));
+        let operated =
+            || sent().find(|one| group_of(one).is_some() && !is_optional(&manifest_of(one)));
         let common = (policy.map(|(_, what)| stays(Tie::Policy, what)))
             .or_else(|| {
                 Some(stays(
@@ -158,7 +159,7 @@ impl<'a> Chooser<'a> {
             })
             .or_else(|| Some(stays(Tie::Operated, title(operated()?))));
         let services = Vec::from_iter(of_kind("Service"));
-        if !sent().any(crate::compose::starts_namespace) {
+        if !sent().any(|one| crate::compose::starts_namespace(&manifest_of(one))) {
             // The Services exist nowhere until this Job takes them along.
             home = Home::Only;
         } else if let Home::OneOfSeveral(free) = &mut home {
@@ -260,12 +261,12 @@ pub fn leave_out(
     objects.retain(|one| !(is_new(one) && has_ended(one)));
     let mut new = Vec::from_iter(objects.iter().filter(|one| is_new(one)));
     let bytes = |all: &[Value]| all.iter().map(|one| one.to_string().len()).sum::<usize>();
-    if new.is_empty() {
+    if !objects.iter().any(is_noted) {
         return false;
     }
     let all = bundle::of(&*objects, before);
     let is_full = all.len() > most || bytes(&all) > bundle::BYTES_MAX;
-    if !is_full && is_within_quota(&all) {
+    if !is_full && (new.is_empty() || is_within_quota(&all)) {
         return false;
     }
     let yields = |one: &Value| is_full && is_noted(one) && has_ended(one);

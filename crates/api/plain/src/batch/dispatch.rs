@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use krake_model::jobs::PRIORITY;
-use krake_workload::jobs::{DURATION, FINISH_WITHIN, is_suspended_by_user};
+use krake_workload::jobs::{DURATION, FINISH_WITHIN, Progress};
 use krake_workload::shipped::{has_ended, origin};
 use krake_workload::{digest, list};
 use serde_json::{Value, json};
@@ -41,10 +41,10 @@ pub struct Job {
     pub turn: (Reverse<i64>, u64),
     /// The same for all Jobs that fit the same sites, and have the same priority and window.
     pub class: String,
+    /// Its state.
+    pub progress: Progress,
     /// Whether it has ended, or is being deleted.
     pub is_over: bool,
-    /// Whether its user has suspended it.
-    pub is_suspended: bool,
 }
 
 impl Job {
@@ -72,7 +72,7 @@ impl Job {
             turn: (Reverse(priority.unwrap_or(0)), created),
             class: digest(&json!([pod, spec["parallelism"], priority, timing])),
             is_over: has_ended(job) || is_deleted(job),
-            is_suspended: is_suspended_by_user(job),
+            progress: Progress::of_plain(job),
         }
     }
 }
@@ -119,6 +119,18 @@ pub struct Plan<'a> {
     pub deleted: Vec<&'a str>,
 }
 
+/// The value of the annotation [`krake_workload::jobs::SUMMARY`] for these Jobs.
+pub fn summary(jobs: &BTreeMap<&str, &Job>) -> Option<String> {
+    let progress = jobs.values().map(|job| job.progress).min()?;
+    let failed = jobs
+        .iter()
+        .filter(|(_, job)| job.progress == Progress::Failed);
+    let failed = failed
+        .min_by_key(|(_, job)| job.turn)
+        .map(|(name, _)| format!(" {name}"));
+    Some(format!("{progress:?}{}", failed.unwrap_or_default()))
+}
+
 /// Compares the Jobs of a namespace with their Applications. Both are listed by the Job's name.
 /// Each class has at most `window` Applications without a site.
 pub fn plan<'a>(
@@ -135,7 +147,7 @@ pub fn plan<'a>(
         let job = jobs
             .get(name)
             .filter(|job| job.uid == child.job && !job.is_over);
-        match job.filter(|job| child.is_placed || !job.is_suspended) {
+        match job.filter(|job| child.is_placed || job.progress != Progress::Suspended) {
             None => {
                 plan.deleted.push(name);
                 continue;
@@ -150,7 +162,10 @@ pub fn plan<'a>(
     let left = WAITING_MAX.saturating_sub(waiting.values().sum());
     let mut next = Vec::from_iter(jobs.iter().filter(|(name, job)| {
         let is_hopeless = has_barred_enough && barred.contains_key(&*job.class);
-        !(job.is_over || job.is_suspended || is_hopeless || children.contains_key(*name))
+        !(job.is_over
+            || job.progress == Progress::Suspended
+            || is_hopeless
+            || children.contains_key(*name))
     }));
     next.sort_unstable_by_key(|(_, job)| job.turn);
     let mut ranked = Vec::new();

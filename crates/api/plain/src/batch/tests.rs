@@ -2,6 +2,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use krake_model::Resources;
+use krake_workload::jobs::Progress;
 use krake_workload::shipped::manifest_of;
 use krake_workload::title;
 use serde_json::{Value, json};
@@ -213,7 +214,7 @@ fn open(class: &str, priority: i64, created: u64) -> Job {
         turn: (Reverse(priority), created),
         class: class.to_owned(),
         is_over: false,
-        is_suspended: false,
+        progress: Progress::Waiting,
     }
 }
 
@@ -253,11 +254,8 @@ fn only_the_first_jobs_of_each_class_get_an_application() {
 #[test]
 fn an_application_goes_with_the_end_of_its_job_and_never_comes_back() {
     let mut jobs = ["ended", "again", "held", "paused"].map(|name| (name, open("a", 0, 1)));
-    (
-        jobs[0].1.is_over,
-        jobs[2].1.is_suspended,
-        jobs[3].1.is_suspended,
-    ) = (true, true, true);
+    jobs[0].1.is_over = true;
+    (jobs[2].1.progress, jobs[3].1.progress) = (Progress::Suspended, Progress::Suspended);
     let children = [
         ("ended", child(1, true)),
         ("again", child(0, true)),

@@ -202,8 +202,7 @@ fn a_deleted_claim_stays_while_a_live_site_has_it_or_may_get_it() {
             objects: std::slice::from_ref(&claim),
             manifests,
             copies: &[copy],
-            serving: &[],
-            unsuitable: &[],
+            ..Namespace::default()
         };
         !super::reflect(namespace, NOW).removed.is_empty()
     };
@@ -259,8 +258,8 @@ fn a_refused_role_and_a_version_for_which_no_site_has_room_get_a_warning() {
             objects: &[],
             manifests: &manifests,
             copies: &[copy],
-            serving: &[],
             unsuitable: &unsuitable,
+            ..Namespace::default()
         };
         let all = super::reflect(namespace, NOW).warnings.into_iter();
         Vec::from_iter(all.map(|one| format!("{} {}", title(&one.object), one.message)))

@@ -4,11 +4,15 @@ use krake_model::application::{AppPhase, ApplicationStatus, CopyRole, CopyState}
 use krake_model::jobs::JobState;
 use serde_json::Value;
 
-use super::{JOB, JobOutline, is_passive};
+use super::{JOB, JobOutline, is_passive, is_suspended_by_user};
 use crate::hooks::HOOK;
 use crate::needs::kind_of;
-use crate::shipped::is_shipped;
-use crate::title;
+use crate::shipped::{has_ended, is_shipped};
+use crate::{list, title};
+
+/// The annotation of a namespace's Application with the state of the Jobs that are placed by
+/// themselves. If one has failed, its name follows.
+pub const SUMMARY: &str = "krake.dev/jobs";
 
 /// The state of a Job. Of several Jobs, the first state in this order counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -83,6 +87,37 @@ impl Progress {
             .iter()
             .filter(|one| kind_of(one) == JOB && !is_own_hook(one));
         jobs.map(|job| Self::of(job, status, is_current)).min()
+    }
+
+    /// The state of a plain Job, by its own status.
+    pub fn of_plain(job: &Value) -> Self {
+        let has_failed = |one: &Value| one["type"] == "Failed" && one["status"] == "True";
+        match has_ended(job) {
+            true if list(&job["status"], "conditions").iter().any(has_failed) => Self::Failed,
+            true => Self::Succeeded,
+            false if is_suspended_by_user(job) => Self::Suspended,
+            false if job["status"]["ready"].as_u64() > Some(0) => Self::Running,
+            false => Self::Waiting,
+        }
+    }
+
+    /// Reads the annotation [`SUMMARY`] of an Application that has nothing else to run.
+    pub fn of_summary(application: &Value) -> Option<(Self, Option<&str>)> {
+        let text = application["metadata"]["annotations"][SUMMARY].as_str();
+        let text = text.filter(|_| list(&application["spec"]["source"], "manifests").is_empty());
+        let mut words = text?.split(' ');
+        let word = words.next()?;
+        let all = [
+            Self::Running,
+            Self::Waiting,
+            Self::Failed,
+            Self::Suspended,
+            Self::Succeeded,
+        ];
+        Some((
+            all.into_iter().find(|one| format!("{one:?}") == word)?,
+            words.next(),
+        ))
     }
 
     /// Whether no pod will run any more.

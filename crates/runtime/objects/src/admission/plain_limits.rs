@@ -14,7 +14,7 @@ use krake_node_catalog::{records, shares};
 use krake_plain::batch::{JOBS_BYTES_MAX, JOBS_MAX, Placed};
 use krake_plain::bundle::{self, BYTES_MAX, STORED_BYTES_MAX};
 use krake_spec::PLAIN_OBJECTS_MAX;
-use krake_workload::shipped::{manifest_of, origin};
+use krake_workload::shipped::{has_ended, manifest_of, origin};
 use krake_workload::title;
 use serde_json::{Value, json};
 
@@ -127,7 +127,8 @@ pub(super) async fn check(
             .as_str()
             .is_some_and(|uid| uids.contains(uid))
     };
-    objects.retain(|one| Placed::of(one).is_none() || is_sent(one) || is_own(one));
+    objects
+        .retain(|one| Placed::of(one).is_none() || is_sent(one) && !has_ended(one) || is_own(one));
     let old = bundle::of(&objects, manifests);
     match objects.iter().position(|one| {
         is_own(one) || title(one) == title(object) && one["apiVersion"] == object["apiVersion"]

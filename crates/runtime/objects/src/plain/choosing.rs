@@ -17,9 +17,9 @@ use serde_json::Value;
 
 use super::jobs;
 
-/// How long a Job waits while objects of its namespace keep changing.
+/// How long a Job waits while objects of its namespace keep changing, or for an object that it uses.
 const BUSY_TIME: Duration = Duration::from_secs(10);
-/// How long it waits then for an object that it uses, and for the site of its namespace.
+/// How long it waits if both holds, and for the site of its namespace.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 fn home(federation: &Federation, namespace: &str, application: &Value) -> Option<Home> {
@@ -76,7 +76,11 @@ pub(super) fn choose(
         let (mut job, is_patient): (Value, _) =
             (records::read(key, &entry.value)?, age(entry) < PATIENCE);
         let placed = match chooser.choose(&job) {
-            Placed::Stays(Tie::Missing, _) if is_patient && !is_quiet => continue,
+            Placed::Stays(Tie::Missing, _)
+                if is_patient && (!is_quiet || age(entry) < BUSY_TIME) =>
+            {
+                continue;
+            }
             Placed::Undecided if is_patient => continue,
             Placed::Undecided => Placed::Stays(Tie::Unreachable, String::new()),
             placed => placed,

@@ -41,6 +41,8 @@ use crate::store::{CatalogStore, Writer};
 const QUIET: Duration = Duration::from_millis(500);
 /// The longest time that a change waits for others.
 const WAIT_MAX: Duration = Duration::from_secs(2);
+/// The number of objects of a namespace that its Jobs leave free for others.
+const FREE_OF_JOBS: usize = 50;
 /// Objects that one command deletes.
 const DELETED_MAX: usize = 20;
 /// The user in the history of the Application.
@@ -310,7 +312,7 @@ impl Composer {
         };
         let (count, most) = (
             contents.objects.len(),
-            PLAIN_OBJECTS_MAX.saturating_sub(contents.rights.len()),
+            PLAIN_OBJECTS_MAX.saturating_sub(contents.rights.len() + FREE_OF_JOBS),
         );
         let waits = choice::leave_out(
             &mut contents.objects,

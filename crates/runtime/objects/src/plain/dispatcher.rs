@@ -18,8 +18,8 @@ use krake_node_catalog::{frozen, shares};
 use krake_node_federation::federation::Federation;
 use krake_plain::batch::Placed;
 use krake_plain::batch::child::{self, Inheritance, Shared};
-use krake_plain::batch::dispatch::{Child, Job, WAITING_OF_CLASS, plan};
-use krake_workload::jobs::SHARED;
+use krake_plain::batch::dispatch::{Child, Job, WAITING_OF_CLASS, plan, summary};
+use krake_workload::jobs::{SHARED, SUMMARY};
 use parking_lot::Mutex;
 use serde_json::Value;
 
@@ -36,13 +36,16 @@ const INTERVAL: Duration = Duration::from_secs(2);
 /// What was read of stored objects, by key, each with its revision.
 type Read<T> = BTreeMap<String, (Revision, T)>;
 
+/// What Jobs inherit from the Application of their namespace, and its summary of them.
+type Policy = Read<(Inheritance, Option<String>)>;
+
 /// What the last reconciliation of a namespace has read.
 #[derive(Default)]
 struct Known {
     /// `None` for a Job that is not placed by itself.
     jobs: Read<Option<Job>>,
     children: Read<Child>,
-    policy: Read<Inheritance>,
+    policy: Policy,
     /// What Applications are made of, and the revisions of the shared objects.
     common: (Inheritance, Shared, Vec<Revision>),
     /// The revisions of each Job and of its Application with which these were last compared.
@@ -184,12 +187,15 @@ impl Dispatcher {
         })?;
         let mut own = list("applications", APP);
         own.retain(|(key, _)| last_part(key) == APP);
-        refresh(&mut known.policy, own, |one, _| Inheritance::of(one))?;
+        refresh(&mut known.policy, own, |one, _| {
+            let summary = one["metadata"]["annotations"][SUMMARY].as_str();
+            (Inheritance::of(one), summary.map(str::to_owned))
+        })?;
         let policy = known
             .policy
             .values()
             .next()
-            .map(|(_, policy)| policy.clone());
+            .map(|(_, (policy, _))| policy.clone());
         let mut inherited = policy.unwrap_or_else(|| Inheritance::of(&Value::Null));
         let Some((sites, all)) =
             jobs::resolving(&self.federation, namespace, inherited.home.as_deref())
@@ -226,11 +232,11 @@ impl Dispatcher {
             .filter_map(|(key, (_, job))| Some((last_part(key), job.as_ref()?)));
         // A crowded shard gets no more of this namespace than it needs to work off its Jobs.
         let refusal = shares::refusal(catalog, catalog.group_of(&app_of(namespace)), namespace);
-        let plan = plan(
-            &jobs.collect(),
-            &children,
-            refusal.map_or(WAITING_OF_CLASS, |_| 1),
-        );
+        let jobs = jobs.collect();
+        let summarized = self
+            .summarize(namespace, summary(&jobs), &known.policy)
+            .await;
+        let plan = plan(&jobs, &children, refusal.map_or(WAITING_OF_CLASS, |_| 1));
         let deletions = join_all(plan.deleted.iter().map(|name| self.delete(namespace, name)));
         if !is_complete {
             deletions.await;
@@ -271,8 +277,24 @@ impl Dispatcher {
         deleted
             .into_iter()
             .chain(updated)
-            .chain([created])
+            .chain([created, summarized])
             .collect()
+    }
+
+    /// Lets the Application of the namespace show the state of these Jobs.
+    async fn summarize(
+        &self,
+        namespace: &str,
+        summary: Option<String>,
+        shown: &Policy,
+    ) -> anyhow::Result<()> {
+        if shown.values().all(|(_, (_, shown))| *shown == summary) {
+            return Ok(());
+        }
+        let old = stored::application(self.catalog(), namespace).context("it was deleted")?;
+        let mut new = old.clone();
+        krake_plain::reflect::annotate(&mut new, SUMMARY, summary);
+        Ok(write_application(&self.store, new, Some(&old), None).await?)
     }
 
     /// The stored Job, unless it has changed into one that must not start.

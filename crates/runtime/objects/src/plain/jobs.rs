@@ -1,11 +1,14 @@
 //! The stored Jobs of a namespace. There may be thousands, so their notes are read without parsing.
 
+use std::collections::BTreeSet;
+
 use krake_consensus::Entry;
 use krake_model::plain::app_of;
 use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::level::Feature;
 use krake_node_catalog::records;
 use krake_node_federation::federation::Federation;
+use krake_owner::world::World as _;
 use krake_plain::batch::Placed;
 use krake_traffic::gateway_name;
 use krake_workload::shipped::{PLACED, SITE};
@@ -23,7 +26,9 @@ fn note<'a>(entry: &'a Entry, key: &str) -> Option<&'a str> {
 
 /// How the plain object with this key is placed, if it is a Job with such a note.
 pub fn placed(key: &str, entry: &Entry) -> Option<Placed> {
-    let is_job = key.strip_prefix(records::OBJECTS)?.starts_with("jobs/");
+    let is_job = key
+        .strip_prefix(records::OBJECTS)?
+        .starts_with("batch/jobs/");
     Placed::read(is_job.then(|| note(entry, PLACED))??)
 }
 
@@ -69,10 +74,34 @@ pub(super) fn resolving(
     if home.is_some() && !own.is_some_and(|own| own.has_running_services()) {
         return None;
     }
-    let (resolves, committed) = (directory.resolves_for(namespace), federation.committed());
-    let resolving = committed.sites.iter().filter(|site| {
-        (site.kinds.keys()).any(|backend| resolves(&gateway_name(&site.name, backend)))
-    });
-    let names = resolving.map(|site| site.name.clone()).collect();
-    Some((names, committed.sites.len()))
+    let (resolves, moment) = (directory.resolves_for(namespace), federation.moment());
+    let targets = || moment.sites().iter().map(|one| &one.target);
+    let resolving = targets().filter(|at| resolves(&gateway_name(&at.site, &at.backend)));
+    let names = BTreeSet::from_iter(resolving.map(|at| at.site.clone()));
+    let all = BTreeSet::from_iter(targets().map(|at| &at.site)).len();
+    Some((Vec::from_iter(names), all))
+}
+
+#[cfg(test)]
+mod tests {
+    use krake_model::Revision;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_notes_of_a_stored_job_are_found() {
+        let job = json!({"metadata": {"annotations": {PLACED: "alone", SITE: "oslo"}}});
+        let entry = Entry {
+            value: records::write(&job),
+            created: Revision::NONE,
+            modified: Revision::NONE,
+        };
+        let note = |plural| placed(&records::object_key(plural, "lab", "a"), &entry);
+        assert_eq!(
+            (note(PLURAL), note("configmaps")),
+            (Some(Placed::Alone), None)
+        );
+        assert_eq!(site(&entry), Some("oslo"));
+    }
 }

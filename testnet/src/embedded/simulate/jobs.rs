@@ -255,4 +255,32 @@ mod tests {
         let annotations = json!({RUN_FOR_ANNOTATION: "5s", FAIL_ANNOTATION: "Error"});
         assert_eq!(timed(annotations, json!({})), "15s 1 BackoffLimitExceeded");
     }
+
+    #[test]
+    fn a_suspended_job_has_no_pods_and_a_resumed_one_tells_when_each_ran() {
+        let mut world = World::new("100m", 20);
+        let spec = json!({"parallelism": 2, "completions": 2, "suspend": true});
+        let key = world.create(
+            "batch",
+            "jobs",
+            job(json!({RUN_FOR_ANNOTATION: "20s"}), spec),
+        );
+        world.run_quietly();
+        assert!(world.pods().is_empty() && is_true(world.object(&key), "Suspended"));
+        world.edit(&key, |job| job["spec"]["suspend"] = false.into());
+        let resumed = world.now.as_second();
+        world.run(Duration::from_secs(600), &mut |_| {});
+        let mut times = Vec::from_iter(world.pods().iter().map(|pod| {
+            let ended = &pod["status"]["containerStatuses"][0]["state"]["terminated"];
+            ["/startedAt", "/finishedAt"].map(|at| {
+                text(ended, at)
+                    .parse::<jiff::Timestamp>()
+                    .unwrap()
+                    .as_second()
+                    - resumed
+            })
+        }));
+        times.sort_unstable();
+        assert_eq!(times, [[0, 20], [20, 40]]);
+    }
 }

@@ -28,6 +28,8 @@ mod workload;
 
 use std::collections::BTreeSet;
 
+use krake_model::legacy::TOO_WIDE;
+
 pub use self::amounts::shown;
 pub use self::cluster::{ClusterState, Machine, Placed, Shared};
 pub use self::exchange::Snapshot;
@@ -40,6 +42,10 @@ pub use self::workload::{Demand, Reach, Volumes, uses};
 use self::explain::explain;
 use self::question::{Bonds, Coming, Question, Refusal, meets};
 use self::sure::Race;
+
+/// How many different Jobs of a workload are checked by themselves. The smaller ones are left out,
+/// so that a sweep does not hold up other requests.
+const SHAPES_MAX: usize = 16;
 
 /// Why a workload does not fit, for people, with the numbers.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -60,7 +66,26 @@ pub fn fits(
     promised: &[Demand],
 ) -> Result<(), NoRoom> {
     let future = future(cluster);
-    answer(&Question::new(cluster, &future, demand, promised))
+    let ask = |demand: &Demand| answer(&Question::new(cluster, &future, demand, promised));
+    let mut later = demand.later.iter().rev().take(SHAPES_MAX);
+    let found = ask(demand).and_then(|()| later.try_for_each(|job| ask(&demand.during(job))));
+    found.map_err(|NoRoom(why)| match is_too_wide(cluster, &future, demand) {
+        true => NoRoom(why + TOO_WIDE),
+        false => NoRoom(why),
+    })
+}
+
+/// Whether the parallel pods of a Job would not fit even after the end of all Jobs in the cluster.
+fn is_too_wide(cluster: &ClusterState<'_>, future: &[Machine], demand: &Demand) -> bool {
+    let all = demand.groups.iter().chain(demand.later.iter().rev());
+    let wide = all.filter(|job| job.in_turn.is_some() && job.count > 1);
+    wide.take(SHAPES_MAX).any(|job| {
+        let alone = demand.during(job);
+        let mut question = Question::of_each_pod(cluster, future, &alone, &[])
+            .without(|pod| pod.leaving || pod.owner.0 == "Job");
+        question.coming.retain(|one| one.group.is_some());
+        answer(&question).is_err()
+    })
 }
 
 /// Whether all pods of `demand` are known to have a machine. For a `DaemonSet` that is never

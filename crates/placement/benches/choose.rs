@@ -56,6 +56,7 @@ fn site(index: u64) -> SiteState {
         readings: std::sync::Arc::default(),
         outlook: Arc::default(),
         site_cpu_millis: 64_000,
+        total: Resources::ZERO,
         free: Resources {
             cpu_millis: 8_000,
             memory_bytes: 1 << 35,

@@ -9,6 +9,7 @@ mod record;
 mod scores;
 mod shared;
 mod tipping;
+mod turns;
 mod wording;
 
 use krake_model::decision::{DecisionRecord, Target, Verdict};
@@ -27,6 +28,7 @@ pub(crate) use self::scores::{
 };
 pub use self::shared::SharedMap;
 pub use self::tipping::what_would_move;
+pub use self::turns::take_turns;
 
 /// A decision, and what the next one needs to know about it.
 #[derive(Debug, Clone, PartialEq)]

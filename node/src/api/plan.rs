@@ -218,7 +218,7 @@ async fn decide_one(parts: &ApiParts, question: &mut Question, memory: &Memory) 
     if question.is_for_some {
         ask_all(parts, question, memory).await;
     }
-    let mut asked = 0;
+    let (mut asked, memory) = (0, &mut memory.clone());
     loop {
         let problem = restricted(question, memory);
         let mut decision = decide(&problem).record;
@@ -233,10 +233,12 @@ async fn decide_one(parts: &ApiParts, question: &mut Question, memory: &Memory) 
         };
         asked += 1;
         let refusal = refusal(parts, question, &chosen, decision.needs).await;
-        if refusal.is_none() {
+        let Some(why) = refusal else {
             return decision;
+        };
+        if !memory.is_newly_too_small(&chosen, decision.generation, &why) {
+            refuse(&mut question.problem, &chosen, Some(why));
         }
-        refuse(&mut question.problem, &chosen, refusal);
     }
 }
 

@@ -78,6 +78,7 @@ pub fn workload(name: &str, components: Vec<Value>) -> Workload {
         holds_runs: false,
         is_sealed: false,
         earlier_uses: Vec::new(),
+        at_once: None,
     }
 }
 

@@ -44,6 +44,7 @@ fn site(key: &str, value: &[u8]) -> SiteState {
         readings: std::sync::Arc::default(),
         outlook: Arc::default(),
         site_cpu_millis: 8 * CORE,
+        total: Resources::ZERO,
         free: Resources {
             cpu_millis: number % 8 * CORE,
             memory_bytes: 0,

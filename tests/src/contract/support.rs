@@ -74,6 +74,7 @@ impl Site {
             holds_runs: false,
             is_sealed: false,
             earlier_uses: Vec::new(),
+            at_once: None,
         }
     }
 

@@ -23,6 +23,8 @@ pub const NOT_ASKED: &str = "it has not been asked yet";
 pub const TOO_OLD: &str = "its newest value is too old";
 /// Ends the refusal by a site that lacks a kind which other sites serve.
 pub const SERVED_ELSEWHERE: &str = "; another site serves this kind";
+/// Ends the refusal by a site that could never run all parallel pods of a Job at once.
+pub const TOO_WIDE: &str = "; a Job has more parallel pods than would ever fit there";
 /// Follows the plain object because of which a site refuses a new copy.
 pub const BLAME: &str = " is refused: ";
 /// Precedes the metric in a Job's saving, if higher values are better.
@@ -84,6 +86,8 @@ pub enum Marker {
     TooOld,
     /// Another site serves the refused kind, so the namespace moves there if it can.
     ServedElsewhere,
+    /// A site could never run all parallel pods of a Job at once.
+    TooWide,
     /// A Job's saving is an increase of its metric.
     Gain,
 }
@@ -95,6 +99,7 @@ impl FromText<'_> for Marker {
             CALLED_OFF => Some(Self::Cancelled),
             _ if text.starts_with(TOO_OLD) => Some(Self::TooOld),
             _ if text.ends_with(SERVED_ELSEWHERE) => Some(Self::ServedElsewhere),
+            _ if text.ends_with(TOO_WIDE) => Some(Self::TooWide),
             _ if text.split_inclusive(' ').any(|word| word == MORE) => Some(Self::Gain),
             _ => None,
         }

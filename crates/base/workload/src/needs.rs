@@ -36,6 +36,17 @@ pub struct Needs {
     /// What each Job and Pod needs, by its digest. The first entry stands for all other manifests.
     /// Empty without Jobs and Pods.
     pub runs: Vec<(String, Self)>,
+    /// The parts of `resources` that need not be free at the same time.
+    pub turns: Vec<Turn>,
+}
+
+/// What a Job needs whose pods can run in turn.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Turn {
+    /// The requests of all its parallel pods.
+    pub all: Resources,
+    /// The requests of one of them.
+    pub one: Resources,
 }
 
 /// The annotation of a Job that must not run again when its application could move to a better
@@ -63,7 +74,7 @@ impl Needs {
         let mut rest = self.clone();
         let runs = std::mem::take(&mut rest.runs);
         if !runs.is_empty() {
-            (rest.largest, rest.others) = Default::default();
+            (rest.largest, rest.others, rest.turns) = Default::default();
         }
         for (digest, run) in runs {
             if ended.contains(&digest) {
@@ -71,9 +82,29 @@ impl Needs {
             } else {
                 rest.largest = rest.largest.max(&run.largest);
                 rest.others.extend(run.others);
+                rest.turns.extend(run.turns);
             }
         }
         rest
+    }
+
+    /// Lets the Jobs run in turn, so that only the largest one counts. It counts with one pod
+    /// unless a site `could_take` all of them beside the other workloads.
+    pub fn take_turns(&mut self, could_take: impl Fn(&Resources) -> bool) {
+        let turns = std::mem::take(&mut self.turns);
+        let rest = (turns.iter()).fold(self.resources, |rest, job| rest.saturating_sub(&job.all));
+        let width = |job: &Turn| match could_take(&rest.saturating_add(&job.all)) {
+            true => job.all,
+            false => job.one,
+        };
+        let mut largest = turns.iter().fold(Turn::default(), |most, job| Turn {
+            all: most.all.max(&width(job)),
+            one: most.one.max(&job.one),
+        });
+        // Two Jobs may each fit a site, but not the same one.
+        largest.all = width(&largest);
+        self.resources = rest.saturating_add(&largest.all);
+        self.turns.push(largest);
     }
 
     fn add_pods(&mut self, manifest: &Value, is_scaled: bool) -> Result<(), Unreadable> {
@@ -105,6 +136,9 @@ impl Needs {
         self.resources = self.resources.saturating_add(&all);
         if is_scaled {
             self.scaled = self.scaled.saturating_add(&all);
+        } else if pods.in_turn && pods.count > 0 {
+            let one = requests.resources();
+            self.turns.push(Turn { all, one });
         }
         Ok(())
     }
@@ -300,6 +334,34 @@ mod tests {
             pods("CronJob", json!({"off": true, "template": template})),
             0
         );
+    }
+
+    #[test]
+    fn jobs_in_turn_need_the_largest_that_a_site_could_take() {
+        let job = |pods: u64, subdomain: &str| {
+            let container = json!({"resources": {"requests": {"cpu": "4"}}});
+            let pod = json!({"subdomain": subdomain, "containers": [container]});
+            json!({"apiVersion": "batch/v1", "kind": "Job",
+                "spec": {"parallelism": pods, "template": {"spec": pod}}})
+        };
+        let web = workload_of("Deployment", 1);
+        for (manifests, millis) in [
+            (vec![job(1, ""); 30], 4000),
+            (vec![job(12, "")], 48_000),
+            (vec![job(13, "")], 4000),
+            (vec![job(12, ""), web.clone()], 4100),
+            (vec![job(40, ""), job(3, ""), job(5, ""), web], 20_100),
+            (vec![job(13, "peers")], 52_000),
+            (vec![job(2, "peers"), job(2, "peers"), job(40, "")], 20_000),
+        ] {
+            let mut needs = needs_of(&manifests).unwrap().without(&[].into());
+            needs.take_turns(|all| all.cpu_millis <= 48_000);
+            assert_eq!(needs.resources.cpu_millis, millis, "{manifests:?}");
+        }
+        let both = [job(5, ""), job(2, "")];
+        let mut rest = needs_of(&both).unwrap().without(&[digest(&both[0])].into());
+        rest.take_turns(|_| true);
+        assert_eq!(rest.resources.cpu_millis, 8000);
     }
 
     #[test]

@@ -172,7 +172,11 @@ fn containers(manifest: &Value) -> Vec<&Value> {
 type Fixed = (Option<Needs>, Claims, Vec<Service>);
 
 fn fixed(manifests: &[Value]) -> Fixed {
-    let needs = needs_of(manifests).ok().map(|all| all.without(&[].into()));
+    // A patch may set a `subdomain`, and the site then checks all pods of that Job.
+    let needs = needs_of(manifests).ok().map(|all| Needs {
+        turns: Vec::new(),
+        ..all.without(&[].into())
+    });
     (needs, Claims::of(manifests), services(manifests))
 }
 

@@ -20,6 +20,9 @@ pub struct Pods<'a> {
     pub count: u64,
     /// Whether one runs on each machine. `count` is 1 then.
     pub everywhere: bool,
+    /// Whether they can wait for each other's capacity: they end, and have no `subdomain` under
+    /// which they call each other.
+    pub in_turn: bool,
 }
 
 /// The number of pods in a field, if it is set. Kubernetes keeps these numbers in 32 bits.
@@ -82,6 +85,8 @@ pub fn pods_of(manifest: &Value) -> Result<Option<Pods<'_>>, Unreadable> {
         pointer,
         count,
         everywhere: text("kind") == "DaemonSet",
+        in_turn: text("apiVersion") == "batch/v1"
+            && template["spec"]["subdomain"].as_str().is_none_or(str::is_empty),
     }))
 }
 

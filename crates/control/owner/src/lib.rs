@@ -45,6 +45,7 @@ pub mod status;
 #[cfg(test)]
 mod testing;
 pub mod transfers;
+mod turns;
 mod unplaceable;
 pub mod variant;
 mod volumes;

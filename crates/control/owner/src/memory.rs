@@ -154,6 +154,8 @@ pub(crate) struct Backoff {
     failures: Pauses,
     /// The sites that refused it.
     refused: Pauses,
+    /// A generation, and the sites that could never take one of its Jobs whole.
+    pub(crate) too_small: Option<Box<(i64, Vec<Target>)>>,
 }
 
 /// The last generation that a site did not take, and for how many milliseconds the site was avoided
@@ -445,6 +447,9 @@ impl Memory {
 
     /// Notes that `target` refused this generation.
     pub fn refuse(&mut self, target: Target, generation: i64, reason: String, now: Steady) {
+        if self.is_newly_too_small(&target, generation, &reason) {
+            return;
+        }
         let millis = next_pause(
             &mut self.backoff.refused,
             &target,

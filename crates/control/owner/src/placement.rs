@@ -309,6 +309,7 @@ pub(crate) fn unrestricted(
     jobs::hold(app, reported, &mut problem);
     jobs::anticipate(app, &mut problem);
     wishes::obey(app, &mut problem);
+    crate::turns::narrow(memory, &mut problem);
     problem
 }
 

@@ -182,7 +182,9 @@ pub(crate) fn never_became_ready(app: &StoredApp, memory: &Memory, target: &Targ
         // A later change must not cost the Jobs that run.
         _ if app.generation > 1 && is_at_work(report) => false,
         // Without a single pod, the fault is always the site's.
-        _ if report.retry_elsewhere => live_pods(app, report) > 0,
+        _ if report.retry_elsewhere => {
+            live_pods(app, report) > 0 && !crate::turns::waits_as_planned(app, report)
+        }
         Some(Cause::Image) => true,
         // A Job that has failed must not run again.
         _ => !app.needs.kinds.contains(JOB),

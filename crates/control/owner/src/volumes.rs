@@ -316,6 +316,7 @@ pub fn restrict(app: &StoredApp, memory: &Memory, problem: &mut Problem) {
         });
     }
     full_names::restrict(app, problem);
+    crate::turns::narrow(memory, problem);
 }
 
 /// Why a copy with empty volumes cannot start at `target`.

@@ -46,6 +46,9 @@ pub struct Workload {
     pub is_sealed: bool,
     /// Its uses of restricted fields that every site admits, because they predate the restriction.
     pub earlier_uses: Vec<String>,
+    /// The capacity that its owner asks for, if that is less than all its pods need. Its Jobs then
+    /// run in turn, and one that is larger than this needs capacity for only one pod.
+    pub at_once: Option<krake_model::Resources>,
 }
 
 impl Workload {
@@ -64,6 +67,7 @@ impl Workload {
             holds_runs: false,
             is_sealed: false,
             earlier_uses: Vec::new(),
+            at_once: None,
         }
     }
 }

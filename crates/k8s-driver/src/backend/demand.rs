@@ -155,6 +155,7 @@ impl Inner {
             &self.admitted(workload),
             volumes,
         )
+        .map(|demand| demand.within(workload.at_once))
         .map_err(|error| BackendError::new(Code::Invalid, error))
     }
 }

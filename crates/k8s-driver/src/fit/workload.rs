@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{NodeSelector, Toleration, TopologySpreadConstraint};
+use krake_model::Resources;
 use krake_workload::list;
 use krake_workload::pods::pods_of;
+use krake_workload::requests::Requests;
 use krake_workload::scalers::scalers_of;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -105,6 +107,8 @@ pub(super) struct Group {
     pub(super) everywhere: bool,
     /// The names of the pods, if they are known beforehand.
     pub(super) names: Vec<String>,
+    /// What one pod requests, if the pods can run in turn.
+    pub(super) in_turn: Option<Resources>,
 }
 
 /// The pods that a workload will create in one namespace.
@@ -114,6 +118,8 @@ pub struct Demand {
     pub(super) name: String,
     pub(super) namespace: String,
     pub(super) groups: Arc<[Group]>,
+    /// Jobs that run after the one in `groups`, in its place.
+    pub(super) later: Arc<[Group]>,
 }
 
 fn part<T: DeserializeOwned>(spec: &Value, key: &str) -> Result<Option<T>, String> {
@@ -309,6 +315,7 @@ impl Demand {
                 count,
                 everywhere: shape.everywhere,
                 names: Vec::new(),
+                in_turn: (shape.in_turn).then(|| Requests::of(spec, &Value::Null).resources()),
                 object,
             };
             if group.object.0 == "StatefulSet" {
@@ -321,7 +328,53 @@ impl Demand {
             name: name.to_owned(),
             namespace: namespace.to_owned(),
             groups: groups.into(),
+            later: Arc::default(),
         })
+    }
+
+    /// Lets the Jobs run in turn, if only the capacity `at_once` is asked for. A Job keeps all its
+    /// pods if they are within it, and otherwise one.
+    #[must_use]
+    pub fn within(self, at_once: Option<Resources>) -> Self {
+        let Some(at_once) = at_once else {
+            return self;
+        };
+        let (mut jobs, mut groups): (Vec<_>, Vec<_>) =
+            (self.groups.iter().cloned()).partition(|group| group.in_turn.is_some());
+        // The cluster's admission may add requests, so for a single Job only its pods are counted.
+        let others = groups.iter().map(|group| group.count);
+        let pods = others.fold(at_once.pods, u64::saturating_sub);
+        let are_several = jobs.len() > 1;
+        for job in &mut jobs {
+            let all = job.in_turn.unwrap_or_default().times(job.count);
+            if job.count > pods || are_several && !all.fits(&at_once) {
+                job.count = 1;
+            }
+        }
+        jobs.sort_by_key(|job| {
+            let all = job.in_turn.unwrap_or_default().times(job.count);
+            (all.cpu_millis, all.memory_bytes, all.pods)
+        });
+        jobs.dedup_by(|one, other| {
+            one.count == other.count
+                && one.pod.footprint.requests == other.pod.footprint.requests
+                && one.pod.goes_where(&other.pod)
+        });
+        groups.extend(jobs.pop());
+        Self {
+            groups: groups.into(),
+            later: jobs.into(),
+            ..self
+        }
+    }
+
+    /// The same workload while this is its only Job.
+    pub(super) fn during(&self, job: &Group) -> Self {
+        let others = self.groups.iter().filter(|group| group.in_turn.is_none());
+        Self {
+            groups: others.chain([job]).cloned().collect(),
+            ..self.clone()
+        }
     }
 }
 

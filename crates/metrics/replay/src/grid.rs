@@ -183,7 +183,7 @@ impl Grid {
         self.now = time(hour);
         for (site, (room, constant, series)) in self.sites.iter_mut().zip(&self.recorded) {
             let (mut values, mut forecasts) = (constant.clone(), BTreeMap::new());
-            site.site_cpu_millis = room.cpu_millis;
+            (site.site_cpu_millis, site.total) = (room.cpu_millis, *room);
             let used = room.saturating_sub(&site.free).cpu_millis;
             values.insert(LOAD.to_owned(), used as f64 / room.cpu_millis.max(1) as f64);
             for (metric, means) in series {

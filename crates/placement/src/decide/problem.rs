@@ -43,6 +43,8 @@ pub struct SiteState {
     /// CPU of all clusters of the site together. The metric `load` is the share of it that is in
     /// use.
     pub site_cpu_millis: u64,
+    /// The backend's capacity in total.
+    pub total: Resources,
     /// The backend's free capacity.
     pub free: Resources,
     /// The room of single machines, if the site reports it.
@@ -94,6 +96,7 @@ impl SiteState {
             readings: Arc::default(),
             outlook: Arc::default(),
             site_cpu_millis: 0,
+            total: Resources::ZERO,
             free: Resources::ZERO,
             room: None,
             prices: Arc::default(),

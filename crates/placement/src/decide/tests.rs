@@ -47,6 +47,7 @@ fn site(name: &str, carbon: f64) -> SiteState {
         readings: std::sync::Arc::default(),
         outlook: Arc::default(),
         site_cpu_millis: 8000,
+        total: Resources::ZERO,
         free: Resources {
             cpu_millis: 4000,
             memory_bytes: 1 << 33,

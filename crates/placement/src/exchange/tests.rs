@@ -38,6 +38,7 @@ fn site(index: u8, carbon: f64, free: u64) -> SiteState {
         readings: std::sync::Arc::default(),
         outlook: Arc::default(),
         site_cpu_millis: 0,
+        total: Resources::ZERO,
         free: cpu(free),
         room: None,
         prices: std::sync::Arc::default(),

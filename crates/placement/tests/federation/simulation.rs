@@ -215,6 +215,7 @@ fn unseen(site: usize) -> SiteState {
         readings: std::sync::Arc::default(),
         outlook: Arc::default(),
         site_cpu_millis: 0,
+        total: Resources::ZERO,
         free: Resources::ZERO,
         room: None,
         prices: std::sync::Arc::default(),

@@ -137,6 +137,49 @@ fn a_reason_has_the_numbers() {
     assert_eq!(why(&[], pod_of("6")), "the cluster has no machine");
 }
 
+fn job(name: &str, pods: u64, pod: &Value) -> Value {
+    json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": name},
+        "spec": {"parallelism": pods, "template": {"spec": pod}}})
+}
+
+#[test]
+fn jobs_in_turn_fit_if_each_of_them_does() {
+    let cluster = Owned::new(&[node("a", "7"), node("b", "5")], &[]);
+    let fit = |jobs: &[Value], pods: u64| {
+        let one = krake_model::Resources {
+            cpu_millis: 4000,
+            memory_bytes: 0,
+            pods: 1,
+        };
+        let demand = demand("x", jobs).within(Some(one.times(pods)));
+        fits(&cluster.view(), &demand, &[]).is_ok()
+    };
+    let sweep = Vec::from_iter((0..30).map(|at| job(&format!("j{at}"), 1, &pod_of("4"))));
+    assert!(fit(&sweep, 1) && cluster.answer(&sweep).is_err());
+    let wide = [job("wide", 3, &pod_of("4"))];
+    assert!(fit(&wide, 1) && !fit(&wide, 3));
+    let mut peer = pod_of("4");
+    peer["subdomain"] = "peers".into();
+    assert!(!fit(&[job("gang", 3, &peer)], 1));
+    let gpu = json!({"containers": [{"resources": {"limits": {"nvidia.com/gpu": 1}}}]});
+    assert!(!fit(&[job("gpu", 1, &gpu), sweep[0].clone()], 1));
+}
+
+#[test]
+fn a_job_is_too_wide_only_if_the_end_of_other_jobs_would_not_help() {
+    let is_too_wide = |kind: &str, pods| {
+        let mut other = running("p", "other", "a", &pod_of("4"));
+        other["metadata"]["ownerReferences"][0]["kind"] = kind.into();
+        let cluster = Owned::new(&[node("a", "7"), node("b", "5")], &[other]);
+        let why = cluster
+            .answer(&[job("wide", pods, &pod_of("4"))])
+            .unwrap_err();
+        why.ends_with(TOO_WIDE)
+    };
+    assert!(!is_too_wide("Job", 2));
+    assert!(is_too_wide("Job", 3) && is_too_wide("ReplicaSet", 2));
+}
+
 #[test]
 fn equal_pods_fit_exactly_as_often_as_machines_have_room() {
     let cluster = Owned::new(&[node("a", "7"), node("b", "4"), node("c", "1")], &[]);

@@ -165,6 +165,7 @@ pub(super) fn site_states(
                 readings: Arc::clone(&measured.readings),
                 outlook: Arc::clone(&measured.outlook),
                 site_cpu_millis,
+                total: backend.total,
                 free: backend.free,
                 room: seen.report.rooms.get(name).cloned(),
                 prices: seen.report.prices.get(name).cloned().unwrap_or_default(),

@@ -287,7 +287,7 @@ impl Capacity {
 
     async fn try_reserve(
         &self,
-        request: Reserve,
+        mut request: Reserve,
         terms: Terms,
         is_kept: bool,
     ) -> Result<Reply, BackendError> {
@@ -312,7 +312,14 @@ impl Capacity {
         let components: Vec<Value> = serde_json::from_slice(&request.manifests)
             .map_err(|_| refused("the manifests cannot be read".to_owned()))?;
         let described = needs_of(&components).unwrap_or_default().resources;
-        let workload = Arc::new(self.candidate(app, request.uid, components)?);
+        let workload = Arc::new(Workload {
+            at_once: Some(request.needs).filter(|needs| !described.fits(needs)),
+            ..self.candidate(app, request.uid, components)?
+        });
+        if self.limit != UNLIMITED {
+            // The cluster does not know the limit, and starts every pod for which it has a machine.
+            request.needs = request.needs.max(&described);
+        }
         self.admit(backend, &workload, terms, request.generation)
             .await?;
         let silent = |reason| refused(format!("its cluster does not answer: {reason}"));

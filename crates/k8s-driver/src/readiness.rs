@@ -11,6 +11,7 @@
 //! | a claim without a volume | not ready | ready: its first pod says what is missing |
 //! | a paused Deployment | not ready | ready, if the pods that it has are available |
 
+use krake_workload::jobs::QUEUE_NAME;
 use serde_json::Value;
 
 use crate::{kubevirt, openshift};
@@ -329,6 +330,9 @@ fn job(object: &Value) -> Health {
         };
     }
     if object.pointer("/spec/suspend") == Some(&Value::Bool(true)) {
+        if object["metadata"]["labels"][QUEUE_NAME].is_string() {
+            return Health::waiting("the job waits in the queue of the site's Kueue");
+        }
         // It has no pods, and gets none until its user wants them.
         return Health {
             ready: 0,
@@ -674,5 +678,12 @@ mod tests {
             assert_eq!(end_of(&pod), end);
             assert_eq!(judge("v1", "Pod", &pod).is_ready(), end.is_some());
         }
+    }
+
+    #[test]
+    fn a_job_that_its_queue_has_not_admitted_is_not_done() {
+        let queued =
+            json!({"metadata": {"labels": {QUEUE_NAME: "lab"}}, "spec": {"suspend": true}});
+        assert!(!job(&queued).is_ready());
     }
 }

@@ -330,12 +330,14 @@ pub(crate) fn daemon_set() -> Vec<Column> {
 pub(crate) fn job() -> Vec<Column> {
     let status = |job: &Value| {
         let has = |pointer| number(job, pointer).is_some_and(|pods| pods > 0);
+        // Kueue resumes such a Job at its site, and the stored spec stays as it was written.
+        let is_queued = job["metadata"]["labels"]["kueue.x-k8s.io/queue-name"].is_string();
         let word = match ["Complete", "Failed"]
             .into_iter()
             .find(|end| is_true(job, end))
         {
             Some(end) => end,
-            None if job["spec"]["suspend"] == true => "Suspended",
+            None if job["spec"]["suspend"] == true && !is_queued => "Suspended",
             None if has("/status/ready") || has("/status/succeeded") => "Running",
             None => "Waiting",
         };

@@ -5,6 +5,7 @@ use std::fmt;
 
 use serde_json::{Value, json};
 
+use crate::jobs::is_queued;
 use crate::needs::needs_of;
 use crate::{counterparts, hosts, machines};
 
@@ -120,17 +121,26 @@ pub fn excess(object: &Value) -> Option<String> {
 }
 
 /// The fields in the annotation of an object, also those that cannot be ignored. Paths beyond the
-/// limits are left out, because an older node may have stored them.
+/// limits are left out, because an older node may have stored them. Without the annotation, it
+/// is the field that the label of a queue stands for.
 pub fn named(object: &Value) -> Vec<Field> {
+    if annotation(object).is_empty() {
+        return Vec::from_iter(of_queue(object));
+    }
     let paths = paths(object).filter(|path| count_steps(path) <= STEPS_MAX);
     paths.take(PATHS_MAX).map(Field::parse).collect()
+}
+
+/// The field by which the queue of a site starts and stops a Job.
+fn of_queue(object: &Value) -> Option<Field> {
+    is_queued(object).then(|| Field::parse("spec.suspend"))
 }
 
 /// The fields of an object that are left to its cluster.
 fn fields(object: &Value) -> BTreeSet<Field> {
     let valid = named(object).into_iter();
     let valid = valid.filter(|field| field.obstacle(object).is_none());
-    valid.map(Field::stored).collect()
+    valid.map(Field::stored).chain(of_queue(object)).collect()
 }
 
 /// Whether the cluster decides the number of an object's replicas.
@@ -268,6 +278,27 @@ mod tests {
         let expected = json!({"replicas": 5, "paused": false, "a/b": {"c": 1},
             "containers": [web("web:2", 1)]});
         assert_eq!(applied(ignored, own, live), expected);
+    }
+
+    #[test]
+    fn the_queue_of_a_site_keeps_control_of_suspend() {
+        for ignored in ["", "spec.parallelism"] {
+            let job = |suspend: bool| {
+                let mut job = object("Job", ignored, json!({"suspend": suspend}));
+                job["metadata"]["labels"][crate::jobs::QUEUE_NAME] = "lab".into();
+                job
+            };
+            for written in [true, false] {
+                let (mut manifest, live) = (job(written), job(!written));
+                assert_eq!(without(&manifest), without(&live));
+                assert!(!named(&manifest).is_empty());
+                keep_live(&mut manifest, &live);
+                assert_eq!(manifest, live);
+            }
+            let mut released = object("Job", ignored, json!({"suspend": false}));
+            keep_live(&mut released, &job(true));
+            assert_eq!(released["spec"]["suspend"], false);
+        }
     }
 
     #[test]

@@ -20,6 +20,9 @@ use crate::shipped::is_shipped;
 /// The kind of objects that run once, and start over when they move.
 pub const JOB: &str = "batch/v1/Job";
 
+/// The label of a Job that Kueue admits at its site.
+pub const QUEUE_NAME: &str = "kueue.x-k8s.io/queue-name";
+
 /// Kinds that do not run by themselves. An application of these kinds is over when its jobs are.
 const PASSIVE: [&str; 9] = [
     JOB,
@@ -57,6 +60,16 @@ pub fn is_run_once(manifest: &Value) -> bool {
 /// plain Job or Pod.
 pub fn is_not_repeated(manifest: &Value) -> bool {
     is_run_once(manifest) || is_shipped(manifest) && has_end(manifest)
+}
+
+/// Whether this is a Job whose `spec.suspend` belongs to a queue at its site.
+pub fn is_queued(object: &Value) -> bool {
+    // The items of a cluster's list have no kind, but a Job there always has a `backoffLimit`.
+    let is_job = object["kind"].as_str().map_or_else(
+        || !object["spec"]["backoffLimit"].is_null(),
+        |kind| kind == "Job",
+    );
+    is_job && object["metadata"]["labels"][QUEUE_NAME].is_string()
 }
 
 /// Whether this is a Job or a Pod.

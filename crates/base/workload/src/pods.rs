@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use crate::jobs::QUEUE_NAME;
 use crate::{Unreadable, quoted};
 
 /// The grace period of pods that set none.
@@ -41,16 +42,15 @@ fn count(manifest: &Value, pointer: &str) -> Result<Option<u64>, Unreadable> {
     })
 }
 
-/// A Job never has more pods than it still has to complete, and none while it is suspended.
-fn of_job(manifest: &Value, spec: &str) -> Result<u64, Unreadable> {
-    let parallelism = count(manifest, &format!("{spec}/parallelism"))?.unwrap_or(1);
-    let completions = count(manifest, &format!("{spec}/completions"))?;
-    let is_suspended = |spec| {
-        manifest
-            .pointer(spec)
-            .is_some_and(|spec| spec["suspend"] == true)
-    };
-    if is_suspended(spec) || is_suspended("/spec") {
+/// A Job never has more pods than it still has to complete, and none while its user suspends it.
+/// `job` is the JSON pointer to the Job or its template.
+fn of_job(manifest: &Value, job: &str) -> Result<u64, Unreadable> {
+    let parallelism = count(manifest, &format!("{job}/spec/parallelism"))?.unwrap_or(1);
+    let completions = count(manifest, &format!("{job}/spec/completions"))?;
+    let is_suspended = |one: &Value| one["spec"]["suspend"] == true;
+    let own = manifest.pointer(job).unwrap_or(manifest);
+    let is_queued = own["metadata"]["labels"][QUEUE_NAME].is_string();
+    if is_suspended(own) && !is_queued || !job.is_empty() && is_suspended(manifest) {
         return Ok(0);
     }
     Ok(parallelism.min(completions.unwrap_or(u64::MAX)))
@@ -70,10 +70,10 @@ pub fn pods_of(manifest: &Value) -> Result<Option<Pods<'_>>, Unreadable> {
             count(manifest, "/spec/replicas")?.unwrap_or(1),
         ),
         ("apps/v1", "DaemonSet") => ("/spec/template", 1),
-        ("batch/v1", "Job") => ("/spec/template", of_job(manifest, "/spec")?),
+        ("batch/v1", "Job") => ("/spec/template", of_job(manifest, "")?),
         ("batch/v1", "CronJob") => (
             "/spec/jobTemplate/spec/template",
-            of_job(manifest, "/spec/jobTemplate/spec")?,
+            of_job(manifest, "/spec/jobTemplate")?,
         ),
         _ => return Ok(None),
     };
@@ -86,7 +86,9 @@ pub fn pods_of(manifest: &Value) -> Result<Option<Pods<'_>>, Unreadable> {
         count,
         everywhere: text("kind") == "DaemonSet",
         in_turn: text("apiVersion") == "batch/v1"
-            && template["spec"]["subdomain"].as_str().is_none_or(str::is_empty),
+            && template["spec"]["subdomain"]
+                .as_str()
+                .is_none_or(str::is_empty),
     }))
 }
 

@@ -7,6 +7,7 @@ use krake_model::command::Action;
 use krake_model::condition::ConditionType;
 use krake_model::continuity::{Unready, UnreadyState};
 use krake_model::jobs::JobState;
+use krake_workload::jobs::is_queued;
 use krake_workload::needs::kind_of;
 use krake_workload::pods::pods_of;
 use krake_workload::{custom, digest, machines, outage, title};
@@ -15,12 +16,6 @@ use serde_json::Value;
 use super::HealthState::{Degraded, Down, Unknown};
 use super::Rules;
 use crate::doctor::Severity;
-
-/// Whether an entry is a Job that may take any time. A hook that cannot start blocks an upgrade.
-fn is_job(one: &Unready) -> bool {
-    one.state == UnreadyState::Running && (one.ready > 0 || !one.withholds())
-        || one.digest.is_some()
-}
 
 fn crashes(copy: &CopyStatus) -> bool {
     copy.state != CopyState::Ready && copy.known_cause().is_some_and(Cause::is_of_container)
@@ -32,6 +27,14 @@ fn is_operated(manifest: &Value) -> bool {
 }
 
 impl<'a> Rules<'a> {
+    /// Whether an entry is a Job that may take any time. A hook that cannot start blocks an upgrade.
+    fn is_job(&self, one: &Unready) -> bool {
+        let is_in_queue = |job: &Value| is_queued(job) && title(job) == one.name;
+        one.state == UnreadyState::Running && (one.ready > 0 || !one.withholds())
+            || one.digest.is_some()
+            || one.state == UnreadyState::Starting && self.manifests.iter().any(is_in_queue)
+    }
+
     /// Whether it wants pods or machines that keep running.
     pub(super) fn is_service(&self) -> bool {
         self.manifests.iter().any(|one| {
@@ -153,7 +156,7 @@ impl<'a> Rules<'a> {
                             && !self.status.completed_jobs.contains(&digest(one))
                     })
             }
-            all => all.iter().all(is_job),
+            all => all.iter().all(|one| self.is_job(one)),
         }
     }
 
@@ -220,7 +223,7 @@ impl<'a> Rules<'a> {
             return;
         }
         let awaits_jobs = self.awaits_jobs();
-        let workloads = status.unready.iter().filter(|one| !is_job(one));
+        let workloads = status.unready.iter().filter(|one| !self.is_job(one));
         // One more pod of an autoscaler, or one that is replaced, gets its time to start.
         let is_stuck = workloads
             .clone()

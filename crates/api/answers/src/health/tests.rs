@@ -1,3 +1,4 @@
+use krake_model::continuity::UnreadyState;
 use krake_workload::digest;
 use serde_json::json;
 
@@ -146,4 +147,20 @@ fn a_job_has_its_own_words_and_is_never_late() {
         let health = of(&app, &view(9000)).health;
         assert_eq!((health.state, &*health.phase), expected);
     }
+}
+
+#[test]
+fn a_job_in_the_queue_of_its_site_waits_and_then_runs() {
+    let mut job = workload("Job", "train", "");
+    job["metadata"]["labels"][krake_workload::jobs::QUEUE_NAME] = "lab".into();
+    job["spec"]["suspend"] = true.into();
+    let mut app = app(&[job], "Progressing", Some(0));
+    let mut shown = |state: UnreadyState, ready: u32| {
+        app["status"]["unready"] =
+            json!([{"name": "Job/train", "state": state, "ready": ready, "since": START}]);
+        let health = of(&app, &view(9000)).health;
+        (health.state.is_trouble(), health.phase)
+    };
+    assert_eq!(shown(UnreadyState::Starting, 0), (false, "Waiting".to_owned()));
+    assert_eq!(shown(UnreadyState::Running, 1), (false, "Running".to_owned()));
 }

@@ -164,7 +164,7 @@ impl JobOutline {
             name: metadata["name"].as_str().unwrap_or_default().to_owned(),
             digest: digest(job),
             is_hook: !metadata["annotations"][HOOK].is_null(),
-            is_suspended: is_suspended_by_user(job),
+            is_suspended: is_suspended_by_user(job) && !super::is_queued(job),
             timing: Timing::of(job).filter(|_| !is_suspended_by_user(job)),
         }
     }
@@ -222,5 +222,23 @@ mod tests {
         assert_eq!(of(None, 600, Some(5)), minutes(5));
         assert_eq!(of(None, 600, None), minutes(60));
         assert_eq!(of(None, 30, None), minutes(15));
+    }
+
+    #[test]
+    fn a_job_that_waits_for_the_queue_of_its_site_is_not_suspended_and_needs_capacity() {
+        let mut queued = job("1h", ());
+        queued["spec"] = json!({"suspend": true, "template": {"spec": {"containers": [{}]}}});
+        queued["metadata"]["labels"][crate::jobs::QUEUE_NAME] = "lab".into();
+        let outline = JobOutline::of(&queued);
+        assert_eq!((outline.is_suspended, outline.timing), (false, None));
+        let cron = |suspend: bool| {
+            json!({"apiVersion": "batch/v1", "kind": "CronJob",
+                "spec": {"suspend": suspend, "jobTemplate": queued}})
+        };
+        let pods = |one: Value| crate::needs::needs_of(&[one]).unwrap().resources.pods;
+        assert_eq!(
+            [queued.clone(), cron(false), cron(true)].map(pods),
+            [1, 1, 0]
+        );
     }
 }

@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { calm, census, headed } from '../src/lib/health.ts';
+import { calm, census, headed, isRefused } from '../src/lib/health.ts';
 
 const app = (state, phase) => ({ health: { state, phase } });
 
@@ -21,4 +21,11 @@ test('the census counts what is missing', () => {
     '2 of 3 sites are up, and 1 of 2 applications is healthy (1 unknown).',
   );
   assert.equal(census(1, 1, []), '1 site is up, and ready for applications.');
+});
+
+test('the copy of a refused application is not ready', () => {
+  const copy = { role: 'active', state: 'Ready' };
+  assert.equal(isRefused({ health: { phase: 'Refused' } }, copy), true);
+  assert.equal(isRefused({ health: { phase: 'Refused' } }, { ...copy, role: 'outgoing' }), false);
+  assert.equal(isRefused({ health: { phase: 'Running' } }, copy), false);
 });

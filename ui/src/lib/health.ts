@@ -12,6 +12,10 @@ export function calm(apps: App[]): string {
   return `${count(open.length, 'application')} ${open.length === 1 ? 'is' : 'are'} not ready yet`;
 }
 
+/** A site reports its copy as ready without the objects that it refuses. */
+export const isRefused = (app: App, copy: { role: string; state: string }) =>
+  app.health.phase === 'Refused' && copy.role === 'active' && copy.state === 'Ready';
+
 /** A problem as a headline, and the rest that does not fit there. */
 export function headed(problem: string): [string, string] {
   const end = problem.length > HEADLINE_MAX ? problem.indexOf(': ') : -1;

@@ -15,7 +15,7 @@
       'Down',
       'Lost',
       'Failed',
-
+      'Refused',
       'Offline',
       'Unhealthy',
 

@@ -199,6 +199,21 @@ fn write_health(out: &mut String, app: &mut Value) {
     }
     if let Some(Value::Object(status)) = app.get_mut("status") {
         status.remove("health");
+        if health.phase == "Refused" {
+            show_refusal(status);
+        }
+    }
+}
+
+/// A site reports its copy as ready without the objects that it refuses.
+fn show_refusal(status: &mut Map<String, Value>) {
+    status.insert("phase".to_owned(), "Refused".into());
+    status.remove("ready");
+    let copies = status.get_mut("copies").and_then(Value::as_array_mut);
+    for copy in copies.into_iter().flatten() {
+        if copy["role"] == "active" && copy["state"] == "Ready" {
+            (copy["state"], copy["ready"]) = ("Refused".into(), "-".into());
+        }
     }
 }
 
@@ -394,5 +409,20 @@ Events:          -
         let row = text.lines().find(|line| line.contains("oslo")).unwrap();
         assert!(row.contains("web=203.0.113.7:80,203.0.113.7:443"), "{text}");
         assert!(row.contains("1 of 2 pods are ready"), "{text}");
+    }
+
+    #[test]
+    fn the_copy_of_a_refused_application_does_not_look_ready() {
+        let copy = json!({"site": "oslo", "role": "active", "state": "Ready", "ready": "0/0"});
+        let app = json!({"apiVersion": "krake.dev/v1", "kind": "Application", "status": {
+            "phase": "Running", "copies": [copy], "health": {"state": "down", "phase": "Refused"}}});
+        let text = text(&app, None, &[]);
+        let row = text.lines().find(|line| line.contains("oslo")).unwrap();
+        assert!(row.contains("Refused"), "{text}");
+        let is_gone = |word| !text.contains(word);
+        assert!(
+            ["Ready", "Running", "0/0"].into_iter().all(is_gone),
+            "{text}"
+        );
     }
 }

@@ -4,6 +4,7 @@
   import ScoreBars from '../../charts/ScoreBars.svelte';
   import { argument, keyOf } from '../../lib/api.svelte';
   import { addresses, moment } from '../../lib/format';
+  import { isRefused } from '../../lib/health';
   import { ago, live } from '../../lib/live.svelte';
   import { remote } from '../../lib/remote.svelte';
   import { links, route } from '../../lib/route.svelte';
@@ -74,10 +75,12 @@
               <li class={{ stale: isCutOff(site) }}>
                 <div class="row apart">
                   <a class="name" href={links.site(copy.site)}>{copy.site}</a>
-                  <State state={copy.state} />
+                  <State state={isRefused(app, copy) ? 'Refused' : copy.state} />
                 </div>
                 <p class="small muted">
-                  {copy.role}, {copy.ready} ready, changed {ago(copy.since)}
+                  {copy.role}, {isRefused(app, copy) ? 'no pod' : `${copy.ready} ready`}, changed {ago(
+                    copy.since,
+                  )}
                   {#if site && isCutOff(site)}(site {lastHeard(site)}){/if}
                 </p>
                 {#if copy.message}<p class="small"><Prose text={copy.message} /></p>{/if}

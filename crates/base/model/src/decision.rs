@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::application::AppKey;
 use crate::forecast::Origin;
 use crate::ids::{AppUid, NodeId};
+use crate::legacy::{self, Marker};
 use crate::resources::Resources;
 use crate::time::Timestamp;
 
@@ -139,6 +140,28 @@ pub struct DecisionRecord {
 }
 
 impl DecisionRecord {
+    /// The best site that would have been chosen, had it answered in time.
+    pub fn given_up(&self) -> Option<&Target> {
+        // A site that is filtered has no score, but it has the terms of one.
+        let rank = |one: &Candidate| {
+            let weights: f64 = one.terms.iter().map(|term| term.weight).sum();
+            let sum: f64 = (one.terms.iter())
+                .map(|term| term.weight * term.normalized)
+                .sum();
+            let score = one.score.unwrap_or(sum / weights.max(f64::MIN_POSITIVE));
+            (one.home.unwrap_or(u32::MAX), one.wishes.len(), -score)
+        };
+        let is_silent = |one: &&Candidate| matches!(&one.rejections[..], [only] if legacy::read(&only.message) == Some(Marker::GivenUp));
+        let mut all = self.candidates.iter();
+        let chosen = all.find(|one| Some(&one.target) == self.chosen.as_ref())?;
+        let silent = self.candidates.iter().filter(is_silent);
+        let best = silent.fold(
+            chosen,
+            |best, one| if rank(one) < rank(best) { one } else { best },
+        );
+        (best.target != chosen.target).then_some(&best.target)
+    }
+
     /// The basis, also in the record of an older owner.
     pub fn known_basis(&self) -> Basis {
         let basis = self.basis.or_else(|| crate::legacy::read(&self.reason));

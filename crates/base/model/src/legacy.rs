@@ -25,6 +25,8 @@ pub const TOO_OLD: &str = "its newest value is too old";
 pub const SERVED_ELSEWHERE: &str = "; another site serves this kind";
 /// Ends the refusal by a site that could never run all parallel pods of a Job at once.
 pub const TOO_WIDE: &str = "; a Job has more parallel pods than would ever fit there";
+/// Begins the reason against a site that stayed busy or did not answer a request for capacity.
+pub const GIVEN_UP: &str = "it could not be asked";
 /// Follows the plain object because of which a site refuses a new copy.
 pub const BLAME: &str = " is refused: ";
 /// Precedes the metric in a Job's saving, if higher values are better.
@@ -88,6 +90,8 @@ pub enum Marker {
     ServedElsewhere,
     /// A site could never run all parallel pods of a Job at once.
     TooWide,
+    /// A site stayed busy, or did not answer.
+    GivenUp,
     /// A Job's saving is an increase of its metric.
     Gain,
 }
@@ -100,6 +104,7 @@ impl FromText<'_> for Marker {
             _ if text.starts_with(TOO_OLD) => Some(Self::TooOld),
             _ if text.ends_with(SERVED_ELSEWHERE) => Some(Self::ServedElsewhere),
             _ if text.ends_with(TOO_WIDE) => Some(Self::TooWide),
+            _ if text.starts_with(GIVEN_UP) => Some(Self::GivenUp),
             _ if text.split_inclusive(' ').any(|word| word == MORE) => Some(Self::Gain),
             _ => None,
         }

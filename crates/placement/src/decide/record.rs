@@ -95,15 +95,17 @@ pub fn remoteness(candidate: &Candidate) -> [bool; 3] {
     ]
 }
 
-/// Keeps the `best` sites, the chosen and the previous one, and the site that a pin names. All
-/// others are only counted. Where too few sites are suitable, those are kept that come closest.
+/// Keeps the `best` sites, the chosen and the previous one, a better one that was given up, and
+/// the site that a pin names. All others are only counted. Where too few sites are suitable, those
+/// are kept that come closest.
 pub fn summarize(record: &mut DecisionRecord, best: usize, pinned: Option<&str>) {
     let mut ranks = Vec::from_iter(0..record.candidates.len());
     ranks.sort_by_key(|at| remoteness(&record.candidates[*at]));
     let best = BTreeSet::from_iter(ranks.into_iter().take(best));
+    let given_up = record.given_up().cloned();
     let all = std::mem::take(&mut record.candidates);
     for (at, candidate) in all.into_iter().enumerate() {
-        let is_own = [&record.chosen, &record.previous]
+        let is_own = [&record.chosen, &record.previous, &given_up]
             .iter()
             .any(|own| own.as_ref() == Some(&candidate.target));
         if best.contains(&at) || is_own || pinned == Some(&candidate.target.site) {

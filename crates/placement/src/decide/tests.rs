@@ -1062,3 +1062,23 @@ fn a_site_that_is_closed_and_full_is_closed_and_has_no_price() {
     assert_eq!(shown(&problem), None);
     assert_eq!(appraise(&problem)[0].entry, Entry::Closed);
 }
+
+#[test]
+fn a_stored_decision_names_the_better_site_that_was_given_up() {
+    let silent = format!(
+        "{}: it gave no answer in time",
+        krake_model::legacy::GIVEN_UP
+    );
+    for (at, why, expected) in [
+        (0, &*silent, Some("aa")),
+        (0, "full", None),
+        (2, &silent, None),
+    ] {
+        let sites = [("aa", 20.0), ("bb", 300.0), ("cc", 500.0)];
+        let mut problem = problem(sites.map(|(name, carbon)| site(name, carbon)).into());
+        problem.sites[at].refusals.push(why.to_owned());
+        let mut record = decide(&problem).record;
+        summarize(&mut record, 1, None);
+        assert_eq!(record.given_up().map(|one| &*one.site), expected);
+    }
+}

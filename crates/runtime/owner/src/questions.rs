@@ -7,6 +7,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use krake_model::assignment::Assigned;
 use krake_model::decision::Target;
+use krake_model::legacy::GIVEN_UP;
 use krake_model::{AppKey, DecisionRecord};
 use krake_node_catalog::clock::steady_now;
 use krake_node_catalog::formats;
@@ -52,7 +53,7 @@ pub(super) type Note = Box<dyn FnOnce(&mut Memory) + Send>;
 
 /// Notes that a site has not answered for too long.
 pub(super) fn given_up(target: Target, generation: i64) -> Note {
-    let why = "it could not be asked: it gave no answer in time".to_owned();
+    let why = format!("{GIVEN_UP}: it gave no answer in time");
     Box::new(move |memory| memory.not_asked(target, generation, why, steady_now()))
 }
 
@@ -267,7 +268,7 @@ impl Question {
                     memory.refuse(target, generation, reason, steady_now());
                 }
                 Ok(Reply::Error { message }) | Err(message) => {
-                    let reason = format!("it could not be asked: {message}");
+                    let reason = format!("{GIVEN_UP}: {message}");
                     debug!(%app, site, reason, "no reservation");
                     memory.not_asked(target, generation, reason, steady_now());
                 }

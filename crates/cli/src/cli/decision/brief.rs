@@ -2,7 +2,7 @@
 
 use krake_answers::health::HealthState;
 use krake_model::command::Action;
-use krake_model::decision::DecisionRecord;
+use krake_model::decision::{DecisionRecord, Target};
 use krake_model::jobs::JobState;
 use krake_model::{AppKey, Timestamp};
 
@@ -38,11 +38,12 @@ fn paragraph(label: &str, text: &str) -> String {
 }
 
 fn headline(app: &AppKey, why: &Why) -> String {
-    let sites = slots::sites(if why.slots.is_empty() {
+    let records = if why.slots.is_empty() {
         why.decision.as_slice()
     } else {
         &why.slots
-    });
+    };
+    let sites = slots::sites(records);
     let health = why
         .health
         .as_ref()
@@ -63,7 +64,17 @@ fn headline(app: &AppKey, why: &Why) -> String {
         (Some(at), Some((HealthState::Degraded, _))) => format!("runs at {at}, and is degraded"),
         (Some(at), _) => format!("runs at {at}"),
     };
-    format!("{app} {state}")
+    let is_unused = |site: &&Target| records.iter().all(|one| one.chosen.as_ref() != Some(site));
+    match records
+        .iter()
+        .filter_map(DecisionRecord::given_up)
+        .find(is_unused)
+    {
+        Some(site) => {
+            format!("{app} {state}; {site} was better, but stayed busy or did not answer")
+        }
+        None => format!("{app} {state}"),
+    }
 }
 
 pub(super) fn text(app: &AppKey, why: &Why, now: Timestamp) -> String {

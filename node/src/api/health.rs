@@ -80,7 +80,8 @@ pub(super) async fn register(registry: &mut Registry, views: &Views) {
         }
         let mut groups = catalog.shard_groups();
         groups.retain(|group| catalog.leads(*group) || !view.has_quorum(*group));
-        for (key, app) in transfers::containing(&catalog, groups, "") {
+        let all = transfers::containing(&catalog, groups, "");
+        for (key, app) in all.filter(|(key, _)| !key.is_job()) {
             let assessed = health::of(&app, &view);
             let state = assessed.health.state.name();
             counts.get_or_create(&[("health", state)]).inc();

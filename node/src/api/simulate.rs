@@ -114,6 +114,7 @@ fn visible(parts: &ApiParts, caller: Option<&Caller>) -> Vec<Visible> {
     let keys: BTreeSet<AppKey> = keys
         .map(|(key, _)| records::object_names(&key))
         .map(|(namespace, name)| AppKey::new(namespace, name))
+        .filter(|key| !key.is_job())
         .collect();
     let may_list = |key: &&AppKey| {
         let wanted = Wanted::new("list", GROUP, "applications").of(&key.namespace, "");

@@ -27,6 +27,7 @@ const FILES: &[(&str, &str)] = &files![
     "browser.ts",
     "actions.spec.ts",
     "data.spec.ts",
+    "jobs.spec.ts",
     "login.spec.ts",
     "pages.spec.ts",
     "stream.spec.ts",

@@ -8,7 +8,9 @@ const SILENCE_MILLIS = 10_000;
 const RETRY_MILLIS = 1000;
 
 /** The parts of the federation's state that an event replaces as a whole. */
-type Summary = Required<Pick<Update, 'user' | 'federation' | 'metrics' | 'findings' | 'moves'>>;
+type Summary = Required<
+  Pick<Update, 'user' | 'federation' | 'metrics' | 'findings' | 'moves' | 'jobs'>
+>;
 
 class Live {
   /** Absent until the first event. */

@@ -420,6 +420,17 @@ export interface Health {
 /** How well an application works. The worst state comes first. */
 export type HealthState = 'unknown' | 'down' | 'degraded' | 'progressing' | 'healthy';
 
+/** How many plain Jobs of a namespace are at one site. */
+export interface JobCounts {
+  failed: number;
+  namespace: string;
+  running: number;
+  /** Null for the Jobs that have no site yet. */
+  site: string | null;
+  succeeded: number;
+  waiting: number;
+}
+
 /** How far a Job is that may wait. */
 export type JobState = 'Waiting' | 'Started' | 'Ended';
 
@@ -866,6 +877,7 @@ export interface Update {
   applications?: App[];
   federation?: Federation;
   findings?: Finding[];
+  jobs?: JobCounts[];
   metrics?: Record<string, Metric>;
   /** The newest moves, newest first. */
   moves?: RecentMove[];

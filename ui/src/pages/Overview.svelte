@@ -7,6 +7,7 @@
   import Jobs from '../parts/Jobs.svelte';
   import Paged from '../parts/Paged.svelte';
   import Title from '../parts/Title.svelte';
+  import JobCounts from './overview/JobCounts.svelte';
   import Moves from './overview/Moves.svelte';
   import SavedCard from './overview/SavedCard.svelte';
   import Sites from './overview/Sites.svelte';
@@ -38,6 +39,7 @@
   <Sites />
   <div class="columns"><SavedCard hasChart={!worst} /><Moves /></div>
 </div>
+<JobCounts />
 <Jobs apps={live.apps} named />
 
 <style>

@@ -70,6 +70,9 @@ pub struct Finding {
     /// Whether a finding about one of its sites says the same.
     #[serde(skip)]
     pub(crate) is_symptom: bool,
+    /// The namespace and the cause, if it is about a plain Job that is placed by itself.
+    #[serde(skip)]
+    pub(crate) batch: Option<(String, String)>,
 }
 
 impl Finding {
@@ -209,11 +212,35 @@ pub fn of_backends(site: &Value) -> Option<Finding> {
     ).at_all_of(name).since(latest))
 }
 
-/// The most urgent of the findings about applications.
+fn urgency(one: &Finding) -> (Severity, &str) {
+    (one.severity, &one.problem)
+}
+
+/// One finding for Jobs of a namespace that have the same problem.
+fn of_batch(all: &[&Finding]) -> Option<Finding> {
+    let mut first = (*all.iter().min_by_key(|one| urgency(one))?).clone();
+    match all.len() - 1 {
+        0 => {}
+        1 => first
+            .impact
+            .push("1 more Job of its namespace has this problem".to_owned()),
+        more => first.impact.push(format!(
+            "{more} more Jobs of its namespace have this problem"
+        )),
+    }
+    Some(first)
+}
+
+/// The most urgent of the findings about applications. Jobs have one for each namespace and cause.
 pub fn worst<'a>(findings: impl Iterator<Item = &'a Finding>) -> Vec<Finding> {
-    let order = |one: &&'a Finding| (one.severity, &one.problem);
-    let (symptoms, others): (Vec<_>, Vec<_>) = findings.partition(|one| one.is_symptom);
-    let first =
-        [others, symptoms].map(|all| all.into_iter().k_smallest_by_key(APPLICATIONS_MAX, order));
+    let (of_jobs, of_apps): (Vec<_>, Vec<_>) = findings.partition(|one| one.batch.is_some());
+    let batches = of_jobs.into_iter().into_group_map_by(|one| &one.batch);
+    let batches = Vec::from_iter(batches.values().filter_map(|all| of_batch(all)));
+    let all = of_apps.iter().copied().chain(&batches);
+    let (symptoms, others): (Vec<_>, Vec<_>) = all.partition(|one| one.is_symptom);
+    let first = [others, symptoms].map(|all| {
+        all.into_iter()
+            .k_smallest_by_key(APPLICATIONS_MAX, |one| urgency(one))
+    });
     first.into_iter().flatten().cloned().collect()
 }

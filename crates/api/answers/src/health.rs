@@ -125,8 +125,17 @@ impl Rules<'_> {
         help: String,
         since: Option<Timestamp>,
     ) -> &mut Finding {
-        let mut finding =
-            Finding::new(format!("{} {what}", self.key), help).of(&self.key.to_string());
+        let mut finding = match self.key.job() {
+            Some(job) => {
+                let namespace = &self.key.namespace;
+                let mut finding = Finding::new(format!("Job {namespace}/{job} {what}"), help);
+                // The details after the colon differ from Job to Job.
+                let cause = what.split(':').next().unwrap_or(what);
+                finding.batch = Some((namespace.clone(), cause.to_owned()));
+                finding
+            }
+            None => Finding::new(format!("{} {what}", self.key), help).of(&self.key.to_string()),
+        };
         finding.since = since;
         if state == HealthState::Down {
             finding.severity = Severity::Critical;

@@ -37,9 +37,9 @@ pub(super) struct OwnedApps {
 }
 
 impl OwnedApps {
-    /// The number of applications that are remembered.
+    /// The number of applications that are remembered, without those of plain Jobs.
     pub(super) fn len(&self) -> usize {
-        self.memories.len()
+        self.memories.keys().filter(|app| !app.is_job()).count()
     }
 
     /// The groups that this node leads.

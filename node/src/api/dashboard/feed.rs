@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
-use krake_answers::dashboard::{Cursor, Examined, Model, Scope, SeenGateway, SeenSite, StoredApp};
+use krake_answers::dashboard::{
+    Cursor, Examined, Model, Scope, SeenGateway, SeenSite, StoredApp, StoredJob,
+};
 use krake_answers::health::{self, View};
 use krake_consensus::Entry;
 use krake_gossip::Seen;
@@ -29,6 +31,8 @@ const ROUND_TRIPS_INTERVAL: Duration = Duration::from_secs(10);
 type Revisions = (Revision, Option<Revision>);
 /// The revisions that were read of each application, and when its health expires.
 type Known = HashMap<String, (Revisions, Option<Timestamp>)>;
+/// The plain Jobs of a shard by their keys, each with the revision that was read.
+type Jobs = HashMap<String, (Revision, StoredJob)>;
 
 /// The model, and what was read into it.
 #[derive(Default)]
@@ -38,7 +42,9 @@ pub(super) struct Feed {
     round_trips_at: Option<Instant>,
     /// What was read of each shard: its revision, and those of its applications by their keys.
     read: BTreeMap<GroupId, (Option<Revision>, Known)>,
-    /// The view by which their health was judged.
+    /// The plain Jobs of each shard, and its revision when they were read.
+    jobs: BTreeMap<GroupId, (Option<Revision>, Jobs)>,
+    /// The view by which the health of applications was judged.
     view: View,
     /// When the newest report of each node arrived, by both clocks. Converting it once keeps the
     /// row of a silent site the same.
@@ -124,6 +130,7 @@ impl Feed {
             .as_ref()
             .map_or_else(|| View::at(now()), |one| View::of(one, now()));
         self.read_applications(&federation.catalog, &view);
+        self.read_jobs(&federation.catalog);
         self.view = view;
         let name = &federation.genesis.name;
         (self.model).set_federation(name, &federation.site, status, savings::played_day(shared));
@@ -171,6 +178,31 @@ impl Feed {
                 let read = self.read.get(&group);
                 read.is_some_and(|(_, found)| found.contains_key(&*records::app_key(key)))
             });
+        }
+    }
+
+    /// Reads the plain Jobs that have changed, and counts again if there are any.
+    fn read_jobs(&mut self, catalog: &Catalog) {
+        let (prefix, mut have_changed) = (records::object_key("jobs", "", ""), false);
+        for group in catalog.shard_groups() {
+            let (read_at, known) = self.jobs.entry(group).or_default();
+            let revision = Some(catalog.revision(group));
+            if revision == *read_at || catalog.check_here(&[group]).is_err() {
+                continue;
+            }
+            let mut before = std::mem::take(known);
+            for (key, entry) in catalog.list(group, &prefix) {
+                let same = before.remove(&key).filter(|one| one.0 == entry.modified);
+                have_changed |= same.is_none();
+                let job = same.or_else(|| Some((entry.modified, parse(&key, &entry)?)));
+                known.extend(job.map(|job| (key, job)));
+            }
+            have_changed |= !before.is_empty();
+            *read_at = revision;
+        }
+        if have_changed {
+            let all = self.jobs.values().flat_map(|(_, jobs)| jobs.values());
+            self.model.set_jobs(all.map(|(_, job)| job));
         }
     }
 

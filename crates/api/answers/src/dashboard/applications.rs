@@ -59,6 +59,8 @@ pub(super) struct App {
 #[derive(Default)]
 pub(super) struct Applications {
     pub(super) table: Table<AppKey, App>,
+    /// The shards and findings of the applications of plain Jobs. They have no rows.
+    pub(super) of_jobs: Table<AppKey, (GroupId, Vec<Finding>)>,
 }
 
 /// A Placement without its scores, which are most of it.
@@ -217,6 +219,9 @@ impl App {
 impl Applications {
     pub(super) fn put(&mut self, stored: StoredApp, version: u64) {
         let (app, object) = (stored.key, stored.object);
+        if app.is_job() {
+            return (self.of_jobs).put(app, (stored.group, stored.assessment.findings), version);
+        }
         let resident = Resident::of(&object);
         let Assessment {
             health, findings, ..
@@ -257,7 +262,10 @@ impl Applications {
     }
 
     pub(super) fn findings(&self, scope: &Scope) -> Vec<Finding> {
-        worst(self.visible(scope).flat_map(|(_, app)| &app.findings))
+        let jobs = self.of_jobs.after(None);
+        let jobs = jobs.filter(|(key, ..)| scope.namespaces.has(&key.namespace));
+        let of_apps = self.visible(scope).flat_map(|(_, app)| &app.findings);
+        worst(of_apps.chain(jobs.flat_map(|(_, (_, findings), _)| findings)))
     }
 
     pub(super) fn residents(&self, scope: &Scope) -> Vec<(&AppKey, &Resident)> {

@@ -30,6 +30,8 @@ pub(crate) struct Update<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) findings: Option<Vec<Finding>>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) jobs: Option<Vec<JobCounts>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) user: Option<User>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) federation: Option<Federation>,
@@ -103,6 +105,19 @@ pub(crate) struct RecentMove {
     pub(super) to: String,
     pub(super) at: Timestamp,
     pub(super) reason: String,
+}
+
+/// How many plain Jobs of a namespace are at one site.
+#[derive(Clone, Default, PartialEq, Serialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub(crate) struct JobCounts {
+    pub(super) namespace: String,
+    /// Null for the Jobs that have no site yet.
+    pub(super) site: Option<String>,
+    pub(super) waiting: usize,
+    pub(super) running: usize,
+    pub(super) succeeded: usize,
+    pub(super) failed: usize,
 }
 
 /// The row of a site.

@@ -7,7 +7,8 @@ use krake_model::metric::{Direction, MetricDefinition};
 use krake_model::{AppKey, GroupId, Timestamp};
 
 use super::applications::{Applications, StoredApp};
-use super::event::{Encoded, Federation, Metric, RecentMove, Update, User};
+use super::event::{Encoded, Federation, JobCounts, Metric, RecentMove, Update, User};
+use super::jobs::{self, StoredJob};
 use super::scope::Scope;
 use super::sites::{SeenSite, Sites};
 use crate::doctor::{Finding, diagnose};
@@ -23,6 +24,7 @@ pub struct Model {
     status: Option<FederationStatus>,
     sites: Sites,
     applications: Applications,
+    jobs: Vec<JobCounts>,
 }
 
 /// The findings for which a node has to ask others. Each list is empty unless the user may see it.
@@ -47,6 +49,7 @@ pub struct Cursor {
 struct Sent {
     moves: Option<Vec<RecentMove>>,
     findings: Option<Vec<Finding>>,
+    jobs: Option<Vec<JobCounts>>,
     user: Option<User>,
     federation: Option<Federation>,
     metrics: Option<BTreeMap<String, Metric>>,
@@ -139,6 +142,12 @@ impl Model {
     /// Removes the applications that no longer exist in their shards.
     pub fn retain_applications(&mut self, exists: impl Fn(GroupId, &AppKey) -> bool) {
         (self.applications.table).retain(self.version, |key, app| exists(app.group, key));
+        (self.applications.of_jobs).retain(self.version, |key, (group, _)| exists(*group, key));
+    }
+
+    /// Replaces all plain Jobs.
+    pub fn set_jobs<'a>(&mut self, all: impl Iterator<Item = &'a StoredJob>) {
+        self.jobs = jobs::count(all);
     }
 
     /// The names of all sites.
@@ -219,12 +228,14 @@ impl Model {
             *sent = Sent::default();
         }
         let mut update = self.rows(scope, seen, now);
-        if sent.moves.is_none() || Some(self.applications.table.changed) > seen {
+        let changed = (self.applications.table.changed).max(self.applications.of_jobs.changed);
+        if sent.moves.is_none() || Some(changed) > seen {
             cursor.of_applications = self.applications.findings(scope);
             update.moves = unless_sent(&mut sent.moves, &self.applications.moves(scope));
         }
         let findings = self.findings(scope, examined, &cursor.of_applications);
         update.findings = unless_sent(&mut sent.findings, &findings);
+        update.jobs = unless_sent(&mut sent.jobs, &jobs::visible(&self.jobs, scope));
         update.user = unless_sent(&mut sent.user, &scope.user);
         update.federation = unless_sent(&mut sent.federation, &self.federation);
         update.metrics = unless_sent(&mut sent.metrics, &self.metrics);

@@ -38,6 +38,8 @@ pub struct Scope {
     pub(super) namespaces: Names,
     /// The sites whose applications the user may list as their operator.
     pub(super) sites: Names,
+    /// The namespaces whose plain Jobs the user may list.
+    pub(super) jobs: Names,
     pub(super) reads_sites: bool,
     /// Whether the user may see the findings about the members of the groups.
     pub reads_peers: bool,
@@ -57,12 +59,15 @@ impl Scope {
         let may = |verb: &str, resource: &str, namespace: &str, name: &str| {
             allows(&Wanted::new(verb, KRAKE, resource).of(namespace, name))
         };
+        let lists_jobs = |one: &str| allows(&Wanted::new("list", "batch", "jobs").of(one, ""));
+        let jobs = Names::of(namespaces, lists_jobs);
         let namespaces = |verb| Names::of(namespaces, |one| may(verb, "applications", one, ""));
         let sites = |verb, resource| Names::of(sites, |site| may(verb, resource, "", site));
         let reads = |path| allows(&Wanted::new("get", "", path));
         Self {
             namespaces: namespaces("list"),
             sites: sites("list", APPLICATIONS_OF_SITE),
+            jobs,
             reads_sites: may("list", "sites", "", ""),
             reads_peers: reads("/v1/consensus/peers"),
             reads_checks: reads("/v1/checks"),

@@ -157,7 +157,7 @@ pub fn of_drained<'a>(site: &Value, apps: impl IntoIterator<Item = &'a Value>) -
             && !is_at_rest(app)
     };
     let names = apps.into_iter().filter(stays).filter_map(name_of);
-    of_staying(name, &names.collect::<Vec<_>>())
+    of_staying(name, &Vec::from_iter(names.filter(|key| !key.is_job())))
 }
 
 /// The same for the applications that stay there.

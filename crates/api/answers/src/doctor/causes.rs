@@ -73,7 +73,9 @@ fn counted(apps: &[&AppKey], one: &str, several: &str) -> Option<String> {
 }
 
 fn keys<'a>(residents: &Residents<'a>, holds: impl Fn(&Resident) -> bool) -> Vec<&'a AppKey> {
-    let found = residents.iter().filter(|(_, one)| holds(one));
+    let found = residents
+        .iter()
+        .filter(|(key, one)| !key.is_job() && holds(one));
     found.map(|(key, _)| *key).collect()
 }
 

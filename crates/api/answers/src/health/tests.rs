@@ -161,6 +161,37 @@ fn a_job_in_the_queue_of_its_site_waits_and_then_runs() {
         let health = of(&app, &view(9000)).health;
         (health.state.is_trouble(), health.phase)
     };
-    assert_eq!(shown(UnreadyState::Starting, 0), (false, "Waiting".to_owned()));
-    assert_eq!(shown(UnreadyState::Running, 1), (false, "Running".to_owned()));
+    assert_eq!(
+        shown(UnreadyState::Starting, 0),
+        (false, "Waiting".to_owned())
+    );
+    assert_eq!(
+        shown(UnreadyState::Running, 1),
+        (false, "Running".to_owned())
+    );
+}
+
+#[test]
+fn jobs_have_one_finding_for_each_namespace_and_cause_and_none_while_they_wait() {
+    let findings = |namespace: &str, number: u32, is_barred: bool| {
+        let name = format!("sweep-{number}");
+        let mut app = app(&[workload("Job", &name, "")], "Unplaceable", None);
+        app["metadata"] = json!(krake_model::plain::app_of_job(namespace, &name));
+        app["status"]["noSiteAdmits"] = is_barred.into();
+        app["status"]["conditions"][0]["message"] = name.into();
+        of(&app, &view(9000)).findings
+    };
+    let lab = (10..40).flat_map(|number| findings("lab", number, true));
+    let others = [findings("shop", 1, true), findings("idle", 1, false)].concat();
+    let all = Vec::from_iter(lab.chain(others));
+    let found = crate::doctor::worst(all.iter());
+    let said = Vec::from_iter(found.iter().map(|one| (&*one.problem, one.impact.concat())));
+    let more = "29 more Jobs of its namespace have this problem".to_owned();
+    assert_eq!(
+        said,
+        [
+            ("Job lab/sweep-10 has no site: sweep-10", more),
+            ("Job shop/sweep-1 has no site: sweep-1", String::new())
+        ]
+    );
 }

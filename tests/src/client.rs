@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::Duration;
 
 use futures::{AsyncBufReadExt as _, TryStreamExt as _};
@@ -80,17 +80,14 @@ pub(crate) struct Changes {
 
 impl Changes {
     pub(crate) fn watch(kubeconfig: &Path, path: String) -> Self {
-        let (kubeconfig, (sender, changed)) = (kubeconfig.to_owned(), sync_channel(1));
-        let watch = RUNTIME.spawn(async move {
-            loop {
-                // Tests kill servers, so a broken watch is no failure.
-                let _ = follow(&kubeconfig, &path, &sender).await;
-                tokio::time::sleep(REWATCH_AFTER).await;
-            }
-        });
+        let (sender, changed) = sync_channel(1);
+        // The start counts as a change, because an object that was deleted before it has no event.
+        let note = move |_: &str| {
+            let _ = sender.try_send(());
+        };
         Self {
             changed,
-            _watch: AbortOnDropHandle::new(watch),
+            _watch: watch(kubeconfig, path, note),
         }
     }
 
@@ -100,15 +97,33 @@ impl Changes {
     }
 }
 
-async fn follow(kubeconfig: &Path, path: &str, changed: &SyncSender<()>) -> anyhow::Result<()> {
+/// Calls `note` with each event of a watch, and with an empty text whenever the watch starts.
+pub(crate) fn watch(
+    kubeconfig: &Path,
+    path: String,
+    note: impl Fn(&str) + Send + Sync + 'static,
+) -> AbortOnDropHandle<()> {
+    let kubeconfig = kubeconfig.to_owned();
+    AbortOnDropHandle::new(RUNTIME.spawn(async move {
+        loop {
+            // Tests kill servers, so a broken watch is no failure.
+            let _ = follow(&kubeconfig, &path, &note).await;
+            tokio::time::sleep(REWATCH_AFTER).await;
+        }
+    }))
+}
+
+async fn follow(
+    kubeconfig: &Path,
+    path: &str,
+    note: &(impl Fn(&str) + Sync),
+) -> anyhow::Result<()> {
     let request = Request::get(path).body(Vec::new())?;
     let events = client(kubeconfig).await?.request_stream(request).await?;
     let mut events = std::pin::pin!(events.lines());
-    loop {
-        // The start counts as a change, because an object that was deleted before it has no event.
-        let _ = changed.try_send(());
-        if events.try_next().await?.is_none() {
-            return Ok(());
-        }
+    note("");
+    while let Some(event) = events.try_next().await? {
+        note(&event);
     }
+    Ok(())
 }

@@ -14,6 +14,7 @@ pub mod contract;
 pub mod custom;
 pub mod differential;
 pub mod helm;
+pub mod jobs;
 mod kubectl;
 pub mod lab;
 pub mod npm;

@@ -18,6 +18,7 @@ mod catalog;
 mod crowd;
 mod etcd;
 mod gateway;
+mod jobs;
 mod kwok;
 mod large;
 mod machine;
@@ -107,7 +108,10 @@ fn application(name: &str, failover: &Value) -> Value {
 /// Applies an object by server-side apply, and retries while the server answers 409, 429 or 503.
 async fn apply(client: &Client, resource: &ApiResource, object: &Value) {
     let name = object["metadata"]["name"].as_str().unwrap();
-    let api: Api<DynamicObject> = Api::namespaced_with(client.clone(), "default", resource);
+    let namespace = object["metadata"]["namespace"]
+        .as_str()
+        .unwrap_or("default");
+    let api: Api<DynamicObject> = Api::namespaced_with(client.clone(), namespace, resource);
     let params = PatchParams::apply("krake-bench").force();
     let start = Instant::now();
     loop {
@@ -566,6 +570,8 @@ struct Arguments {
     before: Option<PathBuf>,
     #[command(flatten)]
     mover: mover::Flags,
+    #[command(flatten)]
+    jobs: jobs::JobOptions,
     #[command(subcommand)]
     comparison: Option<Comparison>,
 }
@@ -633,6 +639,8 @@ enum Scenario {
     Rest,
     /// 1,000 applications at once, also on a busy machine: their first sites, and the bytes written.
     Rush,
+    /// Plain Jobs at five sites: makespan, utilisation, fairness and the cost of those that wait.
+    Jobs,
     /// Bytes, CPU and memory of a node with 200 sites and 30,000 applications.
     Large,
     /// Writes to a namespace with 500 plain objects, in turn with those to one with 10.
@@ -732,6 +740,7 @@ async fn main() {
             Scenario::Machine => machine::run().await,
             Scenario::Rest => rest::run(arguments.apps, before, rounds(3)).await,
             Scenario::Rush => rush::run(before).await,
+            Scenario::Jobs => jobs::run(&arguments.jobs).await,
             Scenario::Large => large::run(arguments.apps).await,
             Scenario::Plain => plain::run().await,
             Scenario::Overload => overload::run().await,

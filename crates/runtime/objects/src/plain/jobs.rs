@@ -96,6 +96,9 @@ mod tests {
             value: records::write(&job),
             created: Revision::NONE,
             modified: Revision::NONE,
+            incarnation: 0,
+            term: 0,
+            index: 0,
         };
         let note = |plural| placed(&records::object_key(plural, "lab", "a"), &entry);
         assert_eq!(

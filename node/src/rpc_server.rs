@@ -87,6 +87,10 @@ impl Services {
             Request::BidApart(request, terms, names) => {
                 self.agent.capacity.bid_apart(request, terms, names).await
             }
+            Request::Ticket(ticket, manifests) => {
+                Reply::Standing(self.agent.capacity.take_ticket(ticket, manifests).await)
+            }
+            Request::Call(app, call) => Reply::Noted(vec![self.owner.called(from, &app, &call)]),
             Request::FindClaims(app, names) => {
                 Reply::Backends(self.agent.storage.backends_with(&app, &names).await)
             }

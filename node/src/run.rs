@@ -419,7 +419,7 @@ async fn compose(
         backends,
         ledger,
         config.capacity_limit()?,
-        config.limits.reservation_ttl,
+        &config.limits,
         owner_sender.clone(),
     );
     let defaults = defaults(config);

@@ -52,11 +52,12 @@ pub struct Starter {
 
 /// Shorter intervals than the defaults, which are meant for data centers: in a testnet, an
 /// application should move within half a minute.
-const WAITS: [(&str, &str); 4] = [
+const WAITS: [(&str, &str); 5] = [
     ("defaults.reschedule_interval", "5s"),
     ("defaults.hold_for", "10s"),
     ("defaults.ready_timeout", "60s"),
     ("limits.report_interval", "2s"),
+    ("limits.reserve_after", "10s"),
 ];
 
 fn insert(table: &mut Table, key: &str, value: Value) -> anyhow::Result<()> {

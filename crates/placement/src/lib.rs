@@ -11,7 +11,7 @@
 //!
 //! [`near`] is about the latency from where users are. For several sites, [`wishes`] judges each
 //! site by the others, and [`shares`] divides pods between them. [`window`] chooses the hour of a
-//! Job that may wait.
+//! Job that may wait. [`queue`] has the messages about applications that wait for capacity.
 //!
 //! Five more modules make the federation as a whole better than its single decisions:
 //!
@@ -27,6 +27,7 @@ pub mod exchange;
 pub mod near;
 pub mod pace;
 pub mod price;
+pub mod queue;
 pub mod shares;
 pub mod swap;
 pub mod trade;

@@ -102,7 +102,7 @@ impl Node {
             Vec::new(),
             Ledger::open(&data.path().join("site.redb")).unwrap(),
             Resources::ZERO,
-            Duration::from_secs(1),
+            &Config::default().limits,
             mpsc::channel(1).0,
         );
         let defaults = run::defaults(&Config::default());

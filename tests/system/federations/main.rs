@@ -29,6 +29,7 @@ mod operators;
 mod plain;
 mod pods;
 mod python_krake;
+mod queues;
 mod real_names;
 mod recovery;
 mod restart;

@@ -9,7 +9,7 @@
 //! 7. [`custody`] corrects the choice of volumes in a sealed namespace.
 //!
 //! [`reservations`] keeps the capacity that the site has promised, and [`market`] says what it costs
-//! if copies leave for others.
+//! if copies leave for others. [`queue`] orders the applications that wait for capacity.
 //!
 //! The simulation in `krake-owner` runs this crate together with that one, under faults.
 
@@ -18,6 +18,7 @@ pub mod jobs;
 pub mod machine;
 pub mod market;
 pub mod orders;
+pub mod queue;
 mod replicas;
 pub mod reports;
 pub mod reservations;

@@ -123,7 +123,7 @@ pub fn shown(amount: &Resources) -> String {
 }
 
 /// Roughly the memory that a value takes.
-fn size(value: &Value) -> usize {
+pub(crate) fn size(value: &Value) -> usize {
     let inside: usize = match value {
         Value::String(text) => text.len(),
         Value::Array(values) => values.iter().map(size).sum(),
@@ -219,6 +219,18 @@ impl Reservations {
     /// Whether room is promised to an application.
     pub fn has(&self, uid: &AppUid) -> bool {
         self.promises.contains_key(uid)
+    }
+
+    /// The term of the owner to which room is promised for an application.
+    pub fn term_of(&self, uid: &AppUid) -> Option<u64> {
+        self.promises.get(uid).map(|promise| promise.term)
+    }
+
+    /// All workloads to which room is promised, with their needs.
+    pub fn promised(&self) -> Vec<(Arc<Workload>, Resources)> {
+        let all = self.promises.values();
+        let all = all.filter_map(|promise| Some((promise.workload.clone()?, promise.needs)));
+        all.collect()
     }
 
     /// Whether room is promised to an application of this name.

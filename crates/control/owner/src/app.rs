@@ -5,11 +5,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use krake_model::application::{ApplicationSpec, ApplicationStatus, CopyRole, FailoverMode};
+use krake_model::application::{
+    ApplicationSpec, ApplicationStatus, CopyRole, FailoverMode, MigrationStrategy,
+};
 use krake_model::assignment::{Assigned, AssignedCopy, CarryOver};
 use krake_model::decision::Target;
 use krake_model::volume::VolumeSpec;
 use krake_model::{AppKey, AppUid, DecisionRecord, Epoch, Timestamp};
+use krake_placement::queue::{is_preemptible, priority_of};
 use krake_placement::wishes::Neighbours;
 use krake_spec::{ResolvedPolicy, failover_mode};
 use krake_traffic::Reach;
@@ -51,9 +54,15 @@ pub struct StoredApp {
     pub created: Timestamp,
     /// Whether the level of the federation lets its Jobs wait.
     pub may_wait: bool,
+    /// Whether the level of the federation lets it wait in the queues of sites.
+    pub may_queue: bool,
+    /// Its priority within its namespace.
+    pub priority: i64,
+    /// Whether it is a plain Job that may be stopped and queued again.
+    pub(crate) is_preemptible: bool,
     /// Its annotation [`krake_model::jobs::START_NOW`].
     pub start_now: String,
-    /// Whether it runs the plain objects of its namespace.
+    /// Whether it runs plain objects: those of its namespace, or one Job.
     pub(crate) is_composed: bool,
     /// How long it stays after its Jobs have succeeded.
     pub(crate) ttl: Option<Duration>,
@@ -103,13 +112,20 @@ impl StoredApp {
         app: AppKey,
         uid: AppUid,
         spec: &ApplicationSpec,
-        resolved: (ResolvedPolicy, Needs),
+        mut resolved: (ResolvedPolicy, Needs),
     ) -> Self {
+        if app.is_job() {
+            // Two copies of a Job would do its work twice.
+            resolved.0.migration_strategy = MigrationStrategy::Recreate;
+        }
         let with_data = Needs {
             has_data: true,
             ..Needs::default()
         };
         Self {
+            may_queue: false,
+            priority: priority_of(&spec.source.manifests),
+            is_preemptible: is_preemptible(&app, &spec.source.manifests),
             app,
             uid,
             generation: 1,

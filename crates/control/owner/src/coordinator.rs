@@ -7,6 +7,7 @@ use krake_model::assignment::{Assigned, Tombstone};
 use krake_model::decision::Target;
 use krake_model::several::{SlotNumber, Variant};
 use krake_model::{DecisionRecord, Resources, Steady};
+use krake_placement::queue::Ticket;
 
 use crate::ends::left_out;
 use crate::plan::{Step, plan};
@@ -15,7 +16,7 @@ use crate::slots::{self, Change, Commit, Slots};
 use crate::status::{assign_event, status};
 use crate::variant::variant_of;
 use crate::world::World;
-use crate::{Memory, RevisionSummary, StoredApp, jobs};
+use crate::{Memory, RevisionSummary, StoredApp, jobs, queue};
 
 /// The room that a copy needs at a site, and what would run there.
 #[derive(Clone, Debug)]
@@ -60,6 +61,11 @@ pub enum Ask {
     Reserve(Room, Box<DecisionRecord>),
     /// Does the site keep the room that the move in this assignment needs?
     Hold(Room, Box<Assigned>),
+    /// Does the site take this ticket into its queue? The caller fills in the ticket's term, and
+    /// passes the answer to [`Memory::ticket_answered`] of the whole application.
+    Enqueue(Room, Box<Ticket>),
+    /// The same for a site that has the manifests already.
+    Renew(Target, Box<Ticket>),
 }
 
 /// What follows from a round. Another one follows at once, except after `Wait` and `Finish`.
@@ -88,6 +94,7 @@ pub enum Next {
 /// Runs one round for an application. `stored` has its slots if it asks for several sites, or still
 /// has them. Their questions are asked beside whatever comes next, so that a site that hangs delays
 /// no other slot. Such a slot waits for [`Memory::answered`], except after [`Ask::Hold`].
+/// Tickets are also sent beside whatever comes next.
 pub fn coordinate(
     app: &StoredApp,
     stored: Option<&Slots>,
@@ -97,13 +104,28 @@ pub fn coordinate(
     memory.expire_reservations(app, world.steady());
     match stored {
         Some(stored) => slots::round(app, stored, memory, world),
-        None => (Vec::new(), only_slot(app, memory, world)),
+        None => {
+            let step = plan(app, memory, world);
+            let room = |memory: &Memory, target, needs| {
+                let earlier = next_revision(app, memory, world);
+                Room::of((app, memory), earlier, world, target, needs)
+            };
+            let (tickets, due) = match step {
+                Step::Assign(..) => (Vec::new(), Steady::NEVER),
+                _ => queue::due(app, memory, world, room),
+            };
+            let step = match step {
+                Step::Wait(until) => Step::Wait(until.min(due)),
+                step => step,
+            };
+            let asks = tickets.into_iter().map(|ticket| (0, ticket)).collect();
+            (asks, only_slot(app, memory, world, step))
+        }
     }
 }
 
 /// A single slot needs no order and no record, so the application itself is planned.
-fn only_slot(app: &StoredApp, memory: &mut Memory, world: &dyn World) -> Next {
-    let step = plan(app, memory, world);
+fn only_slot(app: &StoredApp, memory: &Memory, world: &dyn World, step: Step) -> Next {
     let status = || Box::new(status(app, memory, world));
     let ask = match step {
         Step::Wait(until) => {

@@ -16,6 +16,7 @@ use crate::classify::is_up;
 use crate::memory::HOLD_MS;
 use crate::migration::moved;
 use crate::placement::problem_for;
+use crate::queue::passing_refusal;
 use crate::world::{Liveness, World};
 use crate::{Memory, Step, StoredApp};
 
@@ -81,6 +82,10 @@ fn is_settled(app: &StoredApp, memory: &Memory) -> bool {
     if app.order.is_some() || several.is_some_and(crate::wishes::has_wishes) {
         return false;
     }
+    // A Job would start over, and waits for its turn in the queues.
+    if app.app.is_job() {
+        return false;
+    }
     let is_at_rest = match app.assigned().map(Phase::of) {
         None => return true,
         Some(Phase::Unplaced) => true,
@@ -95,17 +100,14 @@ fn is_settled(app: &StoredApp, memory: &Memory) -> bool {
 /// The problem with sites that have refused the application for lack of room as full ones, so that
 /// an exchange may help there.
 fn with_full_sites<'a>(memory: &Memory, problem: &'a Problem) -> Cow<'a, Problem> {
-    let refused = |site: &SiteState| {
-        let refusal = memory.backoff.refusals.get(&site.target);
-        refusal.is_some_and(|refusal| !refusal.failed)
-    };
+    let refused = |site: &SiteState| passing_refusal(memory, &site.target).is_some();
     if !problem.sites.iter().any(refused) {
         return Cow::Borrowed(problem);
     }
     let mut problem = problem.clone();
     for site in problem.sites.iter_mut().filter(|site| refused(site)) {
-        let reason = &memory.backoff.refusals[&site.target].reason;
-        site.refusals.retain(|why| why != reason);
+        let reason = passing_refusal(memory, &site.target);
+        site.refusals.retain(|why| Some(&**why) != reason);
         site.free = Resources::ZERO;
     }
     Cow::Owned(problem)

@@ -40,7 +40,7 @@ fn alarm(time: Timestamp, world: &dyn World) -> Steady {
 
 /// Whether an application has never had a site, and its Jobs came with it.
 fn is_new(app: &StoredApp) -> bool {
-    app.assign.is_none() && app.order.is_none() && !app.is_composed
+    app.assign.is_none() && app.order.is_none() && (!app.is_composed || app.app.is_job())
 }
 
 /// The Job that has to start first, if the owner lets the application wait.

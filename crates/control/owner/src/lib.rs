@@ -11,12 +11,16 @@
 //! 3. `migration.rs` continues a move, and `running.rs` decides whether one should begin.
 //! 4. `placement.rs` chooses its site, within the limits that `volumes.rs` sets.
 //! 5. `transfers.rs` copies the volumes, for a move or a standby.
+//! 6. `queue.rs` keeps its tickets while all sites are full.
+//!
+//! `batch.rs` has the rules for a plain Job that is placed by itself.
 //!
 //! If there are several slots, `slots.rs` first gives each of them an order.
 //!
 //! `tests/simulation` runs this crate together with that of the agent, under faults.
 
 mod app;
+mod batch;
 pub mod bursts;
 mod classify;
 mod continuity;
@@ -34,6 +38,7 @@ mod memory;
 mod migration;
 mod placement;
 mod plan;
+mod queue;
 pub mod restart;
 mod restored;
 mod revision_summary;

@@ -17,6 +17,7 @@ use krake_workload::history::digests_in;
 use crate::classify::is_up;
 use crate::exchange::{Told, is_voluntary};
 use crate::leases::End;
+use crate::queue::Waiter;
 use crate::slots::SlotMemory;
 use crate::status::has_completed;
 use crate::{Step, StoredApp, revisions, transfers};
@@ -85,6 +86,8 @@ pub(crate) struct Copies {
     pub(crate) silent_since: BTreeMap<Target, Steady>,
     /// The copies of an exclusive application that are to end.
     pub(crate) ends: Waits<End>,
+    /// The epoch of the assignment that its site has preempted.
+    pub(crate) preempted: Option<Box<Epoch>>,
 }
 
 /// The start of a copy, as this owner has seen it. A new owner gives the copy the whole time again.
@@ -212,6 +215,8 @@ pub(crate) struct Search {
     pub(crate) claims: Option<Box<FoundClaims>>,
     /// The planned start of an application that has only Jobs. It has no site if none was chosen.
     pub(crate) job: Option<Box<JobStatus>>,
+    /// Its tickets, while it waits for capacity.
+    pub(crate) queue: Option<Box<Waiter>>,
 }
 
 /// The backends that have the claims that the manifests of a generation only name.
@@ -243,6 +248,21 @@ impl Search {
         self.waiting = None;
         self.excluded = false;
         self.better_since = None;
+        self.leave_queues();
+    }
+
+    /// Returns its tickets.
+    pub(crate) fn leave_queues(&mut self) {
+        if let Some(waiter) = self.queue.take() {
+            waiter.sites().for_each(|site| self.release(site.clone()));
+        }
+    }
+
+    /// Notes a site that has a reservation or a ticket, which no assignment may come to use.
+    pub(crate) fn release(&mut self, target: Target) {
+        if !self.granted.contains(&target) {
+            self.granted = [&self.granted[..], &[target]].concat().into();
+        }
     }
 }
 
@@ -332,7 +352,7 @@ impl Memory {
 
     /// Notes that `target` has reserved capacity for a decision.
     pub fn reserved(&mut self, target: Target, decision: DecisionRecord) {
-        self.granted(target.clone());
+        self.search.release(target.clone());
         self.search.reserved_at = None;
         self.search.reserved = Some(Box::new((target, decision)));
     }
@@ -360,13 +380,7 @@ impl Memory {
             self.ask_again(&|at| *at == target);
             self.reserved(target, decision);
         } else {
-            self.granted(target);
-        }
-    }
-
-    fn granted(&mut self, target: Target) {
-        if !self.search.granted.contains(&target) {
-            self.search.granted = [&self.search.granted[..], &[target]].concat().into();
+            self.search.release(target);
         }
     }
 
@@ -379,10 +393,14 @@ impl Memory {
             return Vec::new();
         }
         let slots = self.slots.values_mut().map(|slot| &mut slot.planner.search);
-        slots
-            .chain([&mut self.search])
-            .flat_map(|search| std::mem::take(&mut search.granted))
-            .collect()
+        let (mut granted, mut queued) = (Vec::new(), Vec::new());
+        for search in slots.chain([&mut self.search]) {
+            granted.extend(std::mem::take(&mut search.granted));
+            queued.extend(search.queue.iter().flat_map(|waiter| waiter.sites()));
+        }
+        // A release would also return the ticket.
+        granted.retain(|site| !queued.contains(&site));
+        granted
     }
 
     /// Notes that `target` is busy. That is no refusal: the next step decides again, and may ask it

@@ -21,7 +21,8 @@ use crate::restart::liveness_of;
 use crate::unplaceable::wait_for_site;
 use crate::world::{Liveness, World};
 use crate::{
-    Memory, Step, StoredApp, ends, full_names, jobs, leases, revisions, transfers, volumes, wishes,
+    Memory, Step, StoredApp, batch, ends, full_names, jobs, leases, queue, revisions, transfers,
+    volumes, wishes,
 };
 
 /// An application that waits for a better site is decided again after a second for each of this
@@ -44,6 +45,9 @@ pub(crate) fn plan_placement(
 ) -> Step {
     let now = world.steady();
     memory.search.busy = None;
+    if let Some(step) = batch::stays(app, memory, world) {
+        return step;
+    }
     if volumes::needs_claims(app, memory, now) {
         return Step::FindClaims;
     }
@@ -104,6 +108,7 @@ fn choose(app: &StoredApp, memory: &mut Memory, world: &dyn World, problem: &Pro
     volumes::explain(app, problem, &mut decision.record);
     leases::explain(app.policy.failover_mode, &mut decision.record);
     full_names::explain(app, problem, &mut decision.record);
+    queue::follow(app, memory, world, (problem, &decision.record));
     let Some(chosen) = decision.record.chosen.clone() else {
         return wait_for_site(app, memory, decision, now);
     };
@@ -215,6 +220,9 @@ fn sites_for(
         if let Some(refusal) = memory.backoff.refusals.get(&site.target) {
             site.refusals.push(refusal.reason.clone());
         }
+        if reserved.is_none_or(|(target, _)| *target != site.target) {
+            queue::correct(memory, &mut site);
+        }
         site
     };
     let mut sites: Vec<SiteState> = world.sites().iter().map(complete).collect();
@@ -307,6 +315,7 @@ pub(crate) fn unrestricted(
         &mut problem,
     );
     jobs::hold(app, reported, &mut problem);
+    batch::hold(app, &mut problem);
     jobs::anticipate(app, &mut problem);
     wishes::obey(app, &mut problem);
     problem

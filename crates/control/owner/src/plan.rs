@@ -18,8 +18,8 @@ use crate::restored::recall;
 use crate::running::{needs_decision, plan_running};
 use crate::world::{Liveness, World};
 use crate::{
-    Memory, StoredApp, continuity, ends, exchange, jobs, leases, losses, revisions, transfers,
-    variant,
+    Memory, StoredApp, batch, continuity, ends, exchange, jobs, leases, losses, revisions,
+    transfers, variant,
 };
 
 /// How often an application with a copy at a suspect site is checked.
@@ -123,6 +123,9 @@ fn step(app: &StoredApp, memory: &mut Memory, world: &dyn World) -> Step {
             // returned to its data has no decision yet.
             memory.decide_now();
         }
+        return Step::Assign(Box::new(next), None);
+    }
+    if let Some(next) = batch::withdrawn(app, memory, world) {
         return Step::Assign(Box::new(next), None);
     }
     if let Some(transfer) = transfers::moving(assign) {

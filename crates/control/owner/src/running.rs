@@ -17,7 +17,7 @@ use crate::plan::LOST_CHECK_MS;
 use crate::revisions;
 use crate::volumes::is_sent_away;
 use crate::world::{Liveness, World};
-use crate::{Memory, Step, StoredApp};
+use crate::{Memory, Step, StoredApp, batch};
 
 /// The step for an application that is not moving.
 pub(crate) fn plan_running(
@@ -137,7 +137,8 @@ fn give_up(
 ) -> Option<Step> {
     // A revision that fails in a rollout says nothing about the site.
     let is_trial = app.order.as_ref().is_some_and(|order| order.is_trial);
-    if is_trial || memory.backoff.refusals.contains_key(target) {
+    let is_avoided = memory.backoff.refusals.contains_key(target);
+    if is_trial || is_avoided || batch::has_started(app, memory, target) {
         return None;
     }
     let message = memory

@@ -40,7 +40,7 @@ use crate::classify::State;
 use crate::plan::runs_unseen;
 use crate::status::{EventDraft, assign_event};
 use crate::world::World;
-use crate::{Ask, Memory, Next, Step, StoredApp, plan};
+use crate::{Ask, Memory, Next, Room, Step, StoredApp, plan, queue};
 
 /// The most slots that change in one commit, which has to fit into a command of the catalog.
 const CHANGES_MAX: usize = 25;
@@ -78,7 +78,11 @@ pub(crate) fn round(
     world: &dyn World,
 ) -> (Vec<(SlotNumber, Ask)>, Next) {
     let mut round = Round::new(app, stored, memory, world);
-    let next = round.run(memory);
+    let mut next = round.run(memory);
+    let due = round.queue();
+    if let Next::Wait(until, ..) = &mut next {
+        *until = due.min(*until);
+    }
     let slots = round.slots.into_iter();
     memory.slots = slots.map(|slot| (slot.number, slot.memory)).collect();
     (round.asks, next)
@@ -154,6 +158,30 @@ impl<'a> Round<'a> {
         }
         self.plan_slots();
         self.conclude()
+    }
+
+    /// Sends the tickets that are due, and returns when the next ones will be. A site knows one
+    /// ticket of an application, so only the first slot that waits has any. Slots that start
+    /// together have none, because capacity for one of them would be of no use.
+    fn queue(&mut self) -> Steady {
+        let (world, mut due) = (self.world, Steady::NEVER);
+        let mut may_queue = !self.starts_together();
+        for slot in &mut self.slots {
+            let mut planner = std::mem::take(&mut slot.memory.planner);
+            if may_queue && planner.search.queue.is_some() {
+                let room = |memory: &Memory, target, needs| Room {
+                    left_out: crate::ends::left_out(&slot.view, memory),
+                    ..slot.room_at(world, target, needs)
+                };
+                let (tickets, next) = queue::due(&slot.view, &mut planner, world, room);
+                (self.asks).extend(tickets.into_iter().map(|ticket| (slot.number, ticket)));
+                (may_queue, due) = (false, next);
+            } else {
+                planner.search.queue = None;
+            }
+            slot.memory.planner = planner;
+        }
+        due
     }
 
     /// The slots that are to stay.

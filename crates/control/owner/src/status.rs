@@ -35,8 +35,8 @@ use crate::restart::{is_awaited, liveness_of};
 use crate::running::never_became_ready;
 use crate::world::{Liveness, World};
 use crate::{
-    Memory, StoredApp, continuity, departed, jobs, left_behind, losses, revisions, transfers,
-    wishes,
+    Memory, StoredApp, batch, continuity, departed, jobs, left_behind, losses, queue, revisions,
+    transfers, wishes,
 };
 
 /// The state of a copy at a lost site.
@@ -647,7 +647,9 @@ fn phase(inputs: Inputs<'_>, copies: &[Shown<'_>], world: &dyn World) -> (AppPha
             (AppPhase::Running, message)
         }
         (Some(copy), ..) => phase_of_current(copy, inputs, world),
-        (None, _, Some(decision), _) => (AppPhase::Unplaceable, decision.reason.clone()),
+        (None, _, Some(decision), _) => {
+            (AppPhase::Unplaceable, queue::reason(app, memory, decision))
+        }
         (None, _, None, Some(next)) => {
             let left = what_is_left(copies);
             let end = if app.assigned().is_some_and(|assign| assign.lease.is_some()) {
@@ -658,7 +660,13 @@ fn phase(inputs: Inputs<'_>, copies: &[Shown<'_>], world: &dyn World) -> (AppPha
             let message = format!("starts at {next} when its copy {end} {left}");
             (AppPhase::Progressing, message)
         }
-        (None, _, None, None) => (AppPhase::Pending, jobs::pending(app, memory)),
+        (None, _, None, None) => match batch::stopping(app, memory, world) {
+            Some(site) => (
+                AppPhase::Pending,
+                format!("it waits again when its pods at {site} have ended"),
+            ),
+            None => (AppPhase::Pending, jobs::pending(app, memory)),
+        },
     }
 }
 
@@ -735,7 +743,8 @@ fn phase_of_current(
                 app, memory, parts, ..
             } = inputs;
             let unplaceable = memory.search.unplaceable.as_ref();
-            let next = unplaceable.map_or_else(String::new, |d| format!("; {}", d.reason));
+            let next = unplaceable.map(|one| format!("; {}", queue::reason(app, memory, one)));
+            let next = next.unwrap_or_default();
             let text = if parts.current.is_some_and(|copy| is_lost(app, world, copy)) {
                 format!("site {} is lost", copy.site)
             } else {

@@ -215,6 +215,10 @@ impl Play {
     }
 
     pub(crate) fn with(carbon: &[f64], extra: serde_json::Value) -> Self {
+        Self::named("shop", carbon, extra)
+    }
+
+    pub(crate) fn named(name: &str, carbon: &[f64], extra: serde_json::Value) -> Self {
         let definitions = Arc::new(Definitions::default());
         let mut spec = json!({
             "source": {"manifests": [{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "c"}}]},
@@ -236,7 +240,7 @@ impl Play {
         let resolved = validate(&spec, "default", &definitions, &defaults).unwrap();
         Self {
             app: StoredApp::new(
-                AppKey::new("default", "shop"),
+                AppKey::new("default", name),
                 AppUid::new(uuid::Uuid::from_u128(1)),
                 &spec,
                 resolved,

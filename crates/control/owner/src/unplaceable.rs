@@ -5,7 +5,7 @@ use krake_model::{DecisionRecord, Steady};
 use krake_placement::decide::{BEST_STORED, Decision, remoteness, summarize};
 use krake_workload::jobs::runs_once;
 
-use crate::{Memory, Step, StoredApp};
+use crate::{Memory, Step, StoredApp, queue};
 
 /// The shortest pause before an application that no site fits is tried again. The pause doubles, as
 /// in Kubernetes' scheduler (`podInitialBackoffSeconds`, `podMaxBackoffSeconds`). Changes at a site
@@ -39,7 +39,9 @@ pub(crate) fn wait_for_site(
     let bars = |site: &Candidate| {
         let refusal = memory.backoff.refusals.get(&site.target);
         let is_lasting = |one: &Rejection| matches!(one.filter, Filter::Label | Filter::Kind);
-        refusal.is_some_and(|one| one.failed) || site.rejections.iter().any(is_lasting)
+        refusal.is_some_and(|one| one.failed)
+            || queue::is_never(memory, &site.target)
+            || site.rejections.iter().any(is_lasting)
     };
     memory.search.is_barred = runs_once(&app.needs) && decision.record.candidates.iter().all(bars);
     // These fields are not read again, and very many applications may wait.

@@ -12,6 +12,7 @@ use krake_model::{AppKey, AppUid, Member, NodeId, Resources, SiteRecord, Timesta
 use krake_node_catalog::records::Departure;
 use krake_owner::exchange::Displace;
 use krake_placement::exchange::{Leaver, Stake};
+use krake_placement::queue::{Call, Standing, Ticket};
 use krake_placement::trade::Terms;
 use serde::{Deserialize, Serialize};
 
@@ -83,6 +84,12 @@ pub enum Request {
     /// To a node: which members does it reach only through a relay? The answer is
     /// [`Reply::Relayed`], or an error from an older program.
     Relayed,
+    /// To a site: take this ticket into a queue, or renew it. A new one has the manifests as JSON.
+    /// The answer is [`Reply::Standing`]. [`Request::Release`] returns it. Only from level 4.
+    Ticket(Ticket, Option<Vec<u8>>),
+    /// To the owner of an application, from a site's queue. [`Reply::Noted`] says whether the owner
+    /// acts on it. Only from level 4.
+    Call(AppKey, Call),
 }
 
 /// A reply between members.
@@ -145,6 +152,8 @@ pub enum Reply {
     Sealed(Vec<u8>),
     /// The members that the node reaches only through a relay.
     Relayed(BTreeSet<NodeId>),
+    /// What has become of a ticket.
+    Standing(Standing),
 }
 
 /// A request for capacity at a site.
@@ -388,6 +397,91 @@ mod tests {
             &Reply::Traffic(b"{}".to_vec()),
             "010f00000002000000000000007b7d",
         );
+    }
+
+    #[test]
+    fn tickets_and_calls_are_these_bytes() {
+        use krake_model::Epoch;
+        use krake_placement::queue::{Position, Prospect, Rank, Turn};
+
+        let (uid, app) = (AppUid::new(uuid::Uuid::from_u128(7)), AppKey::new("a", "b"));
+        let [uid_bytes, app_bytes] = [
+            "100000000000000000000000000000000000000000000007",
+            "010000000000000061010000000000000062",
+        ];
+        let ticket = Ticket {
+            uid,
+            app: app.clone(),
+            backend: "c".to_owned(),
+            generation: 5,
+            term: 4,
+            needs: Resources {
+                cpu_millis: 1,
+                memory_bytes: 2,
+                pods: 3,
+            },
+            rank: Rank {
+                is_lost: true,
+                priority: -1,
+                created: Timestamp::from_millis(6),
+            },
+            may_reserve: false,
+        };
+        let fields = concat!(
+            "01000000000000006305000000000000000400000000000000",
+            "010000000000000002000000000000000300000000000000",
+            "01ffffffffffffffff060000000000000000"
+        );
+        is(
+            &Request::Ticket(ticket, Some(b"[]".to_vec())),
+            &format!("0116000000{uid_bytes}{app_bytes}{fields}0102000000000000005b5d"),
+        );
+        let backend = "c".to_owned();
+        is(
+            &Request::Call(app.clone(), Call::Granted { uid, backend }),
+            &format!("0117000000{app_bytes}00000000{uid_bytes}010000000000000063"),
+        );
+        let epoch = Epoch {
+            incarnation: 1,
+            term: 2,
+            index: 3,
+        };
+        is(
+            &Request::Call(app, Call::Preempted(epoch)),
+            &format!("0117000000{app_bytes}010000000100000002000000000000000300000000000000"),
+        );
+        let queued = |prospect, turn| {
+            Standing::Queued(Position {
+                ahead: 9,
+                prospect,
+                turn,
+            })
+        };
+        for (standing, bytes) in [
+            (
+                queued(Prospect::Blocked, Turn::Behind),
+                "00000000090000000100000000000000",
+            ),
+            (
+                queued(Prospect::Later, Turn::Head),
+                "00000000090000000200000001000000",
+            ),
+            (
+                queued(Prospect::Preempt, Turn::Reserved),
+                "00000000090000000300000002000000",
+            ),
+            (Standing::Unknown, "01000000"),
+            (Standing::Busy, "02000000"),
+            (Standing::Full, "03000000"),
+            (Standing::Never, "04000000"),
+            (Standing::Refused, "05000000"),
+            (
+                Standing::Forbidden("a".to_owned()),
+                "06000000010000000000000061",
+            ),
+        ] {
+            is(&Reply::Standing(standing), &format!("0112000000{bytes}"));
+        }
     }
 
     fn requests_of_exchanges(reserve: &Reserve, fields: &str) {

@@ -17,7 +17,7 @@ use krake_spec::Defaults;
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::Value;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio::time::Instant;
 use tracing::{debug, info};
 
@@ -54,6 +54,8 @@ pub(super) struct Inner {
     pub(super) kept: Mutex<Kept>,
     pub(super) lines: Lines,
     pub(super) load: Mutex<Load>,
+    /// Limits the tickets that are on their way.
+    pub(super) tickets: Semaphore,
     queue: Arc<Queue<AppKey>>,
 }
 
@@ -82,12 +84,18 @@ impl Owner {
                 kept: Mutex::default(),
                 lines: Lines::default(),
                 load: Mutex::default(),
+                tickets: Semaphore::new(super::tickets::OPEN_MAX),
             }),
         }
     }
 
     /// Starts the tasks, which run until the program ends. `reports` has the copy reports of sites.
     pub fn start(&self, reports: mpsc::Receiver<CopyReport>) {
+        let (inner, own) = (Arc::downgrade(&self.inner), self.inner.federation.own);
+        self.inner.agent.capacity.set_local_owner(move |app, call| {
+            let owner = inner.upgrade().map(|inner| Self { inner });
+            owner.is_some_and(|owner| owner.called(own, app, call))
+        });
         controller::start(self.catalog(), &Arc::new(self.clone()));
         let tasks = &self.catalog().tasks;
         let stirred = Arc::new(Notify::new());
@@ -114,6 +122,13 @@ impl Owner {
     pub fn owns(&self, app: &AppKey) -> bool {
         let catalog = &self.inner.federation.catalog;
         catalog.leads(catalog.group_of(app))
+    }
+
+    /// The Raft term of an application's shard.
+    pub(super) fn term_of(&self, app: &AppKey) -> u64 {
+        let (status, group) = (self.catalog().status(), self.catalog().group_of(app));
+        let status = status.borrow();
+        status.get(&group).map_or(0, |status| status.term)
     }
 
     /// The number of applications that this node owns.
@@ -414,6 +429,8 @@ struct WatchedAnnotations {
     confirmed_loss: Value,
     #[serde(rename = "krake.dev/start-now")]
     start_now: Value,
+    #[serde(rename = "krake.dev/priority")]
+    priority: Value,
 }
 
 /// Whether a change affects a field that the owner reads.

@@ -240,16 +240,17 @@ impl Owner {
         slot: SlotNumber,
         ask: Ask,
     ) {
-        let memory_of = match ask {
+        let memory_of: fn(&mut Memory, SlotNumber) -> Option<&mut Memory> = match ask {
             Ask::FindClaims | Ask::Reserve(..) => Memory::answered,
             Ask::Hold(..) => Memory::of_slot,
+            Ask::Enqueue(..) | Ask::Renew(..) => |memory, _| Some(memory),
         };
         let line = match &ask {
             Ask::Reserve(room, record) => Some((
                 self.line_for(loaded, room, record),
                 given_up(room.target.clone(), record.generation),
             )),
-            Ask::FindClaims | Ask::Hold(..) => None,
+            Ask::FindClaims | Ask::Hold(..) | Ask::Enqueue(..) | Ask::Renew(..) => None,
         };
         let (owner, app, asked) = (self.clone(), loaded.app.app.clone(), self.ask(loaded, ask));
         self.catalog().tasks.spawn_once("owner::ask", async move {

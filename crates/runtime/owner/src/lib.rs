@@ -4,7 +4,7 @@
 //! `controller.rs` follows what changes, and `effects.rs` has the one loop for an application with
 //! any number of sites: `loaded.rs` reads it, [`krake_owner::coordinate`] decides, `questions.rs`
 //! asks sites, and `writes.rs` stores the result. `exchange.rs` carries out what applications do
-//! for each other.
+//! for each other, and `tickets.rs` talks to the queues of sites.
 
 mod apps;
 pub mod controller;
@@ -16,6 +16,7 @@ mod loaded;
 mod news;
 mod questions;
 pub mod slots;
+mod tickets;
 pub mod traffic;
 mod writes;
 

@@ -12,6 +12,7 @@ use krake_node_catalog::{records, volumes};
 use krake_node_federation::federation::Federation;
 use krake_owner::slots::Slots;
 use krake_owner::{RevisionSummary, StoredApp};
+use krake_placement::queue::priority_in;
 use krake_spec::constraint::Constraint;
 use krake_spec::definitions::Definitions;
 use krake_spec::{Defaults, resolve};
@@ -72,6 +73,7 @@ impl Loaded {
         self.app.unowned = volumes::unowned(catalog, &app.namespace);
         self.app.may_use_kept = Feature::KeptStandby.is_allowed(catalog);
         self.app.may_wait = Feature::WaitingJobs.is_allowed(catalog);
+        self.app.may_queue = Feature::Batches.is_allowed(catalog);
         let assign_key = records::assign_key(app);
         let placement = catalog.entry(&records::placement_key(app));
         let revision = |entry: Option<&Entry>| entry.map(|entry| entry.modified);
@@ -153,6 +155,7 @@ fn read(
     stored.created = metadata.creation_timestamp;
     stored.keeps_volumes = metadata.keeps_volumes();
     stored.start_now = metadata.annotations.start_now;
+    stored.priority = priority_in(object).unwrap_or(stored.priority);
     stored.confirmed = krake_model::loss::confirmed(object);
     stored.status = Deserialize::deserialize(&object["status"]).unwrap_or_default();
     if spec.standby.is_some() {

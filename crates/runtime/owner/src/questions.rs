@@ -107,6 +107,11 @@ impl Owner {
                 Box::pin(Question::new(self, loaded, &room).reserve(*record, line))
             }
             Ask::Hold(room, assign) => Box::pin(Question::new(self, loaded, &room).hold(*assign)),
+            Ask::Enqueue(room, ticket) => {
+                let manifests = Question::new(self, loaded, &room).request.manifests;
+                self.send_ticket(room.target, *ticket, Some(manifests))
+            }
+            Ask::Renew(target, ticket) => self.send_ticket(target, *ticket, None),
         }
     }
 }
@@ -124,11 +129,6 @@ impl Question {
             manifests = render(&manifests, &overrides, variant, &target.site);
         }
         let manifests = without_ended(&manifests, &room.left_out);
-        let status = catalog.status();
-        let term = status
-            .borrow()
-            .get(&catalog.group_of(&app.app))
-            .map_or(0, |status| status.term);
         let several = app.policy.several.as_ref();
         Self {
             owner: owner.clone(),
@@ -139,7 +139,7 @@ impl Question {
                 app: (app.app.namespace.clone(), app.app.name.clone()),
                 backend: target.backend.clone(),
                 needs: room.needs,
-                term,
+                term: owner.term_of(&app.app),
                 generation: app.generation,
                 manifests: serde_json::to_vec(&manifests).unwrap_or_default(),
             },

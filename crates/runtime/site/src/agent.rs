@@ -26,6 +26,7 @@ use ed25519_dalek::SigningKey;
 use krake_agent::machine::{Machine, PAUSE_MAX, PAUSE_MIN};
 use krake_agent::market::Market;
 use krake_agent::reservations::Reservations;
+use krake_config::LimitsConfig;
 use krake_driver::{Backend, Inventory};
 use krake_model::backoff::Backoff;
 use krake_model::legacy::NOT_ASKED;
@@ -73,6 +74,8 @@ pub struct SiteBackend {
     pub promising: tokio::sync::Mutex<()>,
     /// Limits the checks of applications that can wait.
     checking: tokio::sync::Semaphore,
+    /// The applications that wait for its capacity.
+    queue: capacity::QueueState,
     /// Its gateway.
     pub gateway: gateways::GatewayState,
     transfers: movers::TransferState,
@@ -105,6 +108,7 @@ impl SiteBackend {
             market: Mutex::default(),
             promising: tokio::sync::Mutex::default(),
             checking: tokio::sync::Semaphore::new(capacity::CHECKS_AT_ONCE),
+            queue: capacity::QueueState::default(),
             gateway: gateways::GatewayState::default(),
             transfers: movers::TransferState::default(),
             machines: Mutex::default(),
@@ -164,7 +168,7 @@ impl Agent {
         backends: Vec<Arc<SiteBackend>>,
         ledger: Ledger,
         limit: Resources,
-        reservation_ttl: Duration,
+        limits: &LimitsConfig,
         local_owner: mpsc::Sender<CopyReport>,
     ) -> Self {
         let context = Arc::new(Context {
@@ -183,7 +187,8 @@ impl Agent {
             &holder,
             &assignments,
             limit,
-            reservation_ttl,
+            limits.reservation_ttl,
+            limits.reserve_after,
         );
         let storage = Storage::new(&context, &holder);
         let gateways = Gateways::new(&context, &holder);
@@ -229,6 +234,8 @@ impl Agent {
             tasks.spawn("transfers", self.movers.clone().follow_transfers(own()));
             tasks.spawn("backend", self.copies.clone().follow_backend(own()));
             tasks.spawn("inventory", self.capacity.clone().follow_inventory(own()));
+            tasks.spawn("queue", self.capacity.clone().follow_queue(own()));
+            tasks.spawn("queue::calls", self.capacity.clone().follow_calls(own()));
             tasks.spawn("market", self.capacity.clone().follow_market(own()));
             tasks.spawn("gateway::announce", gateways().announce_gateway(own()));
             tasks.spawn("gateway::route", gateways().route_gateway(own()));

@@ -77,6 +77,7 @@ impl Config {
             ),
             ("limits.report_interval", limits.report_interval, tenth),
             ("limits.reservation_ttl", limits.reservation_ttl, seconds(1)),
+            ("limits.reserve_after", limits.reserve_after, seconds(0)),
         ] {
             if value < least || value > DURATION_MAX {
                 return Err(ConfigError::Invalid {

@@ -396,6 +396,10 @@ pub struct LimitsConfig {
     /// How long a reservation holds capacity.
     #[serde(deserialize_with = "duration")]
     pub reservation_ttl: Duration,
+    /// How long smaller applications may overtake the head of a queue. After that time, the site
+    /// reserves freed capacity for it.
+    #[serde(deserialize_with = "duration")]
+    pub reserve_after: Duration,
 }
 
 impl Default for LimitsConfig {
@@ -403,6 +407,7 @@ impl Default for LimitsConfig {
         Self {
             report_interval: Duration::from_secs(5),
             reservation_ttl: Duration::from_secs(30),
+            reserve_after: Duration::from_secs(300),
         }
     }
 }

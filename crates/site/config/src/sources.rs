@@ -174,6 +174,10 @@ const OF_NODE: &[(&str, &str)] = &[
         "How long a reservation holds capacity",
     ),
     (
+        "limits.reserve_after",
+        "How long smaller applications may overtake the head of a queue",
+    ),
+    (
         "testnet.fault_injection",
         "Accept faults through the Unix socket: for krake-testnet only",
     ),

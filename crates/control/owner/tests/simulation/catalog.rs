@@ -272,7 +272,7 @@ impl App {
     }
 }
 
-fn resolve(
+pub(crate) fn resolve(
     key: AppKey,
     uid: AppUid,
     spec: &ApplicationSpec,

@@ -64,6 +64,16 @@ pub(crate) enum Seen {
     ConfirmedPromotion,
     /// It becomes the keeper because the last one does not answer.
     Promotion,
+    /// A site keeps freed capacity for a large Job.
+    ReservedForJob,
+    /// It does so for a lost service.
+    ReservedForService,
+    /// A Job gives way to a higher priority of its namespace.
+    PreemptedForJob,
+    /// It gives way to a lost service.
+    PreemptedForService,
+    /// A site restarts while its queue has tickets.
+    QueueLost,
 }
 
 /// What the checks remember.

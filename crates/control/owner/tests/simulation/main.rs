@@ -2,7 +2,8 @@
 //!
 //! The decisions are those of `krake-owner` and `krake-agent`. Everything around them is a model:
 //! the catalog, its lagging replicas, the network, and clusters with pods and volumes. `checks.rs`
-//! has the invariants. `KRAKE_SEEDS=FIRST..END` runs other seeds, and `KRAKE_TRACE=1` prints what
+//! has the invariants, and `queues.rs` plays Jobs at full sites.
+//! `KRAKE_SEEDS=FIRST..END` runs other seeds, and `KRAKE_TRACE=1` prints what
 //! happens.
 
 #![allow(
@@ -20,6 +21,7 @@ mod exchanges;
 mod faults;
 mod members;
 mod owner;
+mod queues;
 mod site;
 mod slots;
 mod transfers;

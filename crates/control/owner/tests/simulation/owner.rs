@@ -83,6 +83,25 @@ pub(crate) struct View {
     now: Steady,
 }
 
+impl View {
+    /// The view of sites that are all members, with the time for which each has been silent.
+    pub(crate) fn of(sites: Vec<SiteState>, silences: Vec<Duration>, now: Steady) -> Self {
+        Self {
+            sites,
+            silences,
+            restarting: None,
+            departed: Vec::new(),
+            is_isolated: false,
+            awaits_members: false,
+            exchanges: false,
+            is_hasty: false,
+            definitions: Arc::default(),
+            geography: Geography::default(),
+            now,
+        }
+    }
+}
+
 impl World for View {
     fn sites(&self) -> &[SiteState] {
         &self.sites
@@ -284,6 +303,7 @@ impl Simulation {
             }
             Ask::Reserve(room, decision) => self.reserve(app, memory, room.target, *decision),
             Ask::Hold(..) => {}
+            Ask::Enqueue(..) | Ask::Renew(..) => unreachable!("only `queues.rs` has tickets"),
         }
     }
 

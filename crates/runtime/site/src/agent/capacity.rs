@@ -3,6 +3,7 @@
 mod apart;
 mod exchange;
 pub(super) mod probe;
+mod queue;
 mod usage;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,6 +32,7 @@ use tracing::{debug, warn};
 
 use self::exchange::Asking;
 use self::probe::until_inventory_is_due;
+pub(super) use self::queue::QueueState;
 use super::SiteBackend;
 use super::assignments::Assignments;
 use super::context::{Context, part, workload_of};
@@ -63,9 +65,12 @@ part! {
         settings {
             limit: Resources,
             reservation_ttl: Duration,
+            /// How long others may overtake the head of a queue.
+            reserve_after: Duration,
         }
         state {
             apart: Mutex<apart::Apart>,
+            local_owner: queue::LocalOwner,
             /// Counts changes of capacity, health or API kinds.
             changed: watch::Sender<u64>,
         }
@@ -211,7 +216,12 @@ impl Capacity {
     }
 
     async fn answer(&self, request: Reserve, terms: Terms, is_kept: bool) -> Reply {
-        match self.try_reserve(request, terms, is_kept).await {
+        let (uid, backend) = (request.uid, self.context.backend(&request.backend));
+        let reply = self.try_reserve(request, terms, is_kept).await;
+        if let Some(backend) = backend.filter(|_| is_kept && reply.is_err()) {
+            backend.with_queue(|queue, promises| queue.declined(&uid, promises));
+        }
+        match reply {
             Ok(reply) => reply,
             Err(error) => match error.code {
                 Code::Forbidden | Code::Unsupported => Reply::Forbidden {
@@ -311,7 +321,6 @@ impl Capacity {
         }
         let components: Vec<Value> = serde_json::from_slice(&request.manifests)
             .map_err(|_| refused("the manifests cannot be read".to_owned()))?;
-        let described = needs_of(&components).unwrap_or_default().resources;
         let workload = Arc::new(self.candidate(app, request.uid, components)?);
         self.admit(backend, &workload, terms, request.generation)
             .await?;
@@ -319,6 +328,8 @@ impl Capacity {
         let inventory = backend.inventory.lock().clone().map_err(silent)?;
         let _promising = backend.promising.lock().await;
         self.keep_apart(&workload.app).map_err(refused)?;
+        self.let_queue_go_first(backend, &workload, request.needs)
+            .await?;
         let (promised, is_known) = {
             let mut table = backend.reservations.lock();
             table.expire(now());
@@ -362,26 +373,35 @@ impl Capacity {
             }
             return Ok(Reply::IfTheseLeave(leavers));
         }
-        // The driver has looked at the pods that the manifests describe. An autoscaler may have
-        // made more of them.
-        let is_checked = request.needs.fits(&described);
-        let free = if is_checked {
-            UNLIMITED
-        } else {
-            let own = self.room_of(request.uid, backend);
-            inventory.free.saturating_add(&own)
-        };
-        let room = self.room(backend, free);
+        let room = self.room_for(backend, &workload, request.needs);
         let deadline = now().plus_millis(self.reservation_ttl.as_millis() as i64);
-        let mut table = backend.reservations.lock();
-        let mut trial = (!is_kept).then(|| table.clone());
-        let table = trial.as_mut().unwrap_or(&mut table);
-        let reserved = table.reserve(workload, request.term, request.needs, &room, deadline);
+        let reserved = backend.with_queue(|queue, table| {
+            let mut trial = (!is_kept).then(|| table.clone());
+            let table = trial.as_mut().unwrap_or(table);
+            let reserved = table.reserve(workload, request.term, request.needs, &room, deadline);
+            if is_kept && reserved.is_ok() {
+                queue.served(&request.uid);
+            }
+            reserved
+        });
         reserved.map_err(|error| refused(error.to_string()))?;
         if terms.is_voluntary && !is_known {
             backend.market.lock().comes(now());
         }
         Ok(Reply::Reserved)
+    }
+
+    /// The sums against which a workload is reserved, after the driver has found room for it.
+    fn room_for(&self, backend: &SiteBackend, workload: &Workload, needs: Resources) -> Room {
+        // The driver has looked at the pods that the manifests describe. An autoscaler may have
+        // made more of them.
+        let described = needs_of(&workload.components).unwrap_or_default().resources;
+        if needs.fits(&described) {
+            return self.room(backend, UNLIMITED);
+        }
+        let free = backend.inventory.lock().as_ref().map(|it| it.free).ok();
+        let own = self.room_of(workload.uid, backend);
+        self.room(backend, free.unwrap_or_default().saturating_add(&own))
     }
 
     /// Checks that the operator's limit leaves enough for a new version of an application that runs
@@ -522,6 +542,7 @@ impl Capacity {
             }
             if news || !counted.is_empty() {
                 self.changed.send_modify(|number| *number += 1);
+                backend.queue.wake.notify_one();
             }
             if healthy && begun != now_begun {
                 let is_renewed = begun.is_some();

@@ -80,10 +80,9 @@ impl Outbox {
             .as_ref()
             .map_or(&report.backend, |one| &one.id);
         let key = (report.uid, subject.clone());
-        let ready = self
-            .context
-            .backend(&report.backend)
-            .filter(|_| report.state == ReportedState::Ready);
+        let backend = self.context.backend(&report.backend);
+        let ready = backend.filter(|_| report.state == ReportedState::Ready);
+        let freed = backend.filter(|_| ready.is_some() || report.state == ReportedState::Gone);
         if let Some(backend) = ready.filter(|backend| backend.reservations.lock().has(&report.uid))
         {
             backend
@@ -101,6 +100,9 @@ impl Outbox {
 
             state.reports.insert(key.clone(), report);
             state.unsent.insert(key);
+        }
+        if let Some(backend) = freed {
+            backend.queue.wake.notify_one();
         }
         self.wake.notify_one();
         true

@@ -143,7 +143,7 @@ fn agent(
         vec![Arc::new(backend)],
         Ledger::open(&directory.join("site.redb")).unwrap(),
         limit,
-        Duration::from_secs(30),
+        &krake_config::LimitsConfig::default(),
         owner,
     );
     (agent, reports)

@@ -26,7 +26,7 @@ const LOOK: Duration = Duration::from_secs(2);
 const REST: u32 = 10;
 
 /// The identity of an application that does not exist.
-const NOBODY: AppUid = AppUid::new(uuid::Uuid::nil());
+pub(super) const NOBODY: AppUid = AppUid::new(uuid::Uuid::nil());
 
 /// An application that asks a backend for room.
 pub(crate) struct Asking<'a> {
@@ -38,7 +38,7 @@ pub(crate) struct Asking<'a> {
 }
 
 /// Calls `look` with the answers of a survey, on a thread for long computations.
-async fn computed<T: Send + 'static>(
+pub(super) async fn computed<T: Send + 'static>(
     survey: Box<dyn Survey>,
     look: impl FnOnce(&krake_driver::Fits<'_>) -> T + Send + 'static,
 ) -> Result<T, BackendError> {
@@ -143,12 +143,12 @@ impl Capacity {
     }
 
     /// Whether the operator's limit leaves enough for an application if others are gone.
-    fn limit_without(
+    pub(super) fn limit_without(
         &self,
         backend: &SiteBackend,
         uid: AppUid,
         needs: Resources,
-    ) -> impl Fn(&[AppUid]) -> bool + Send + 'static {
+    ) -> impl Fn(&[AppUid]) -> bool + Send + use<> {
         let (room, table) = (
             self.room(backend, UNLIMITED),
             backend.reservations.lock().clone(),
@@ -182,11 +182,12 @@ impl Capacity {
         stakes.into_iter().map(note).collect()
     }
 
-    /// Gives up a reservation, unless the application has been assigned to this site.
+    /// Gives up a ticket, and a reservation unless the application has been assigned to this site.
     pub fn release(&self, release: &Release) {
         let Some(backend) = self.context.backend(&release.backend) else {
             return;
         };
+        backend.with_queue(|queue, _| queue.served(&release.uid));
         let assigned = self.context.ledger.head(&release.uid);
         if assigned.is_none_or(|assigned| assigned.delete) {
             let leavers = backend.reservations.lock().leavers(&release.uid);
@@ -195,6 +196,7 @@ impl Capacity {
             backend.market.lock().occupy(&leavers, now());
         }
         backend.market.lock().avoid(&release.stuck, now());
+        backend.queue.wake.notify_one();
     }
 
     /// Keeps the price list of a backend up to date.

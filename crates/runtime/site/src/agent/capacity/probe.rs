@@ -21,10 +21,7 @@ const PROBE_TIME: Duration = Duration::from_secs(1);
 pub(crate) async fn until_inventory_is_due(backend: &SiteBackend, last: Instant) -> Instant {
     let has_settled = async {
         sleep_until(last + BUSY_INTERVAL).await;
-        tokio::select! {
-            () = backend.has_settled.notified() => {}
-            () = backend.driver.usage_changed() => {}
-        }
+        backend.has_settled.notified().await;
     };
     tokio::pin!(has_settled);
     loop {

@@ -56,7 +56,7 @@ pub(crate) fn stays(app: &StoredApp, memory: &mut Memory, world: &dyn World) -> 
     }
     let search = &mut memory.search;
     search.end();
-    search.broken = suits.map(|target| (target.clone(), Vec::new()));
+    search.broken = suits.map(|target| Box::new((target.clone(), Vec::new())));
     search.next_decision = world.steady().plus_millis(LOST_CHECK_MS);
     // A site acts only on the newest spec, so it gets that in place.
     Some(match active.is_some() && !app.is_newest() {

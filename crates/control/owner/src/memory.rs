@@ -202,7 +202,7 @@ pub(crate) struct Search {
     /// The site that is better than the current one, and since when.
     pub(crate) better_since: Option<Box<(Target, Steady)>>,
     /// The target of the last decision, with the constraints that do not hold there.
-    pub(crate) broken: Option<(Target, Vec<String>)>,
+    pub(crate) broken: Option<Box<(Target, Vec<String>)>>,
     /// The decision that is shown while no site fits, without weights, kinds and terms.
     pub(crate) unplaceable: Option<Box<DecisionRecord>>,
     /// The generation that waits for a site, and since when.

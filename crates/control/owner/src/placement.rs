@@ -71,7 +71,10 @@ pub(crate) fn plan_placement(
     search.next_decision = now + search.pause(app.policy.reschedule_interval);
     let step = if rests {
         search.end();
-        search.broken = problem.current.clone().map(|current| (current, Vec::new()));
+        search.broken = problem
+            .current
+            .clone()
+            .map(|current| Box::new((current, Vec::new())));
         Step::Wait(search.next_decision)
     } else {
         choose(app, memory, world, &problem)
@@ -115,7 +118,9 @@ fn choose(app: &StoredApp, memory: &mut Memory, world: &dyn World, problem: &Pro
     let record = decision.record;
     memory.search.unplaceable = None;
     memory.search.excluded = false;
-    memory.search.broken = decision.broken.map(|broken| (chosen.clone(), broken));
+    memory.search.broken = decision
+        .broken
+        .map(|broken| Box::new((chosen.clone(), broken)));
     if Some(&chosen) == problem.current.as_ref() {
         memory.search.waiting = None;
         // Not reset when another site is chosen: its lead has to last until it has reserved

@@ -341,7 +341,7 @@ fn policy(
     condition: impl Fn(ConditionType, bool, Reason, String) -> Condition,
 ) -> Option<Condition> {
     let placed = placed?;
-    let decided = inputs.memory.search.broken.as_ref();
+    let decided = inputs.memory.search.broken.as_deref();
     let Some((target, broken)) = decided.filter(|(target, _)| *target == placed.target) else {
         // A new owner keeps the condition until it has made a decision.
         return inputs.before.condition(&PolicyMet).cloned();

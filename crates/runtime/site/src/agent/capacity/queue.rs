@@ -100,6 +100,7 @@ impl Capacity {
             debug!(%app, %error, "no ticket");
             match error.code {
                 Code::Forbidden | Code::Unsupported => Standing::Forbidden(error.message),
+                Code::Unreachable => Standing::Busy,
                 _ => Standing::Refused,
             }
         })

@@ -40,7 +40,8 @@ fn create(net: &Testnet, namespace: &str, prefix: &str, count: usize) {
 /// The applications that have a site, and those that say that they wait in a queue.
 fn states(net: &Testnet) -> [Vec<String>; 2] {
     let answer = node(net).raw("/apis/krake.dev/v1/applications");
-    let all: Value = serde_json::from_str(&succeeded(&answer)).unwrap();
+    succeeded(&answer);
+    let all: Value = serde_json::from_slice(&answer.stdout).unwrap();
     ["runs at", "it waits in"].map(|text| {
         let all = all["items"].as_array().unwrap().iter();
         let meant = all.filter(|app| app["status"].to_string().contains(text));

@@ -41,5 +41,6 @@ mod sealed_accidents;
 mod several;
 mod simulate;
 mod sockets;
+mod turns;
 mod volumes;
 mod watch;

@@ -1,0 +1,89 @@
+//! Jobs that do not fit a site together run in turn, and a site's queue admits its own Jobs.
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
+
+use std::time::Duration;
+
+use krake_model::jobs::WITH_NAMESPACE;
+use krake_tests::apps::{app, ctl, ctl_with, node, says, until};
+use krake_tests::jobs::{Runs, job};
+use krake_tests::{Testnet, succeeded, wait_for};
+use serde_json::{Value, json};
+
+const SOON: Duration = Duration::from_secs(120);
+
+/// A Job with so many parallel pods of 4 cores.
+fn wide(namespace: &str, name: &str, pods: usize) -> Value {
+    let mut job = job(namespace, name, 4000, Duration::from_secs(1));
+    (job["spec"]["parallelism"], job["spec"]["completions"]) = (pods.into(), pods.into());
+    job
+}
+
+fn application(name: &str, jobs: &[Value]) -> Value {
+    let mut app = app(name, "1", "carbon");
+    app["spec"]["source"]["manifests"] = json!(jobs);
+    app
+}
+
+#[test]
+fn jobs_that_exceed_every_site_run_in_turn() {
+    // The larger site has 64 cores, but its Kubernetes nodes take only 12 such pods.
+    let net = &Testnet::small(&["--sites=2"]);
+    let runs = Runs::record(net);
+    let narrow = application("narrow", &[wide("default", "narrow", 14)]);
+    succeeded(&ctl_with(net, "plan", &narrow));
+    succeeded(&node(net).apply(&narrow));
+    runs.until(14, SOON, |run| run.has_succeeded);
+
+    let jobs = |namespace| (0..20).map(move |at| wide(namespace, &format!("j{at}"), 1));
+    let mut several = Vec::from_iter(jobs("default"));
+    several.push(wide("default", "wide", 40));
+    succeeded(&node(net).apply(&application("several", &several)));
+    runs.until(14 + 60, SOON, |run| run.has_succeeded);
+
+    for mut job in [wide("lab", "wide", 40)].into_iter().chain(jobs("lab")) {
+        job["metadata"]["annotations"][WITH_NAMESPACE] = "true".into();
+        succeeded(&node(net).apply(&job));
+    }
+    runs.until(14 + 60 + 60, SOON, |run| run.has_succeeded);
+    assert_eq!(runs.all().len(), 14 + 60 + 60);
+}
+
+#[test]
+fn the_limit_of_a_site_counts_all_pods_of_a_wide_job() {
+    let net = &Testnet::small(&["--sites=1", "--set=capacity.cpu=\"10\""]);
+    let runs = Runs::record(net);
+    succeeded(&node(net).apply(&application("wide", &[wide("default", "wide", 5)])));
+    says(net, "wide", "the limit that the site's operator has set");
+    assert!(runs.all().is_empty());
+}
+
+#[test]
+fn a_job_that_the_queue_of_its_site_has_admitted_runs() {
+    let net = &Testnet::small(&["--sites=1"]);
+    let (site, runs) = (node(net), Runs::record(net));
+    let mut queued = job("default", "train", 4000, Duration::from_secs(3));
+    queued["metadata"]["labels"]["kueue.x-k8s.io/queue-name"] = "lab".into();
+    queued["spec"]["suspend"] = true.into();
+    succeeded(&site.apply(&application("train", std::slice::from_ref(&queued))));
+    queued["metadata"]["name"] = "plain".into();
+    succeeded(&site.apply(&queued));
+    let waiting = says(net, "train", "waits in the queue");
+    assert_eq!(waiting["status"]["health"]["phase"], "Waiting");
+
+    for name in ["train", "plain"] {
+        wait_for("the site has the Job", SOON, || {
+            site.cluster_get(&["jobs", name, "-n", "krake-default"])
+        });
+        let admitted = json!({"apiVersion": "batch/v1", "kind": "Job",
+            "metadata": {"name": name}, "spec": {"suspend": false}});
+        let path = format!("/apis/batch/v1/namespaces/krake-default/jobs/{name}");
+        site.cluster_put(&path, &admitted);
+    }
+    runs.until(2, SOON, |run| run.has_succeeded);
+    assert_eq!(runs.all().len(), 2);
+    until(net, "train", "has succeeded", |app| {
+        app["status"]["health"]["phase"] == "Succeeded"
+    });
+    let shown = succeeded(&ctl(net, "describe app train"));
+    assert!(!shown.contains("suspended"), "{shown}");
+}

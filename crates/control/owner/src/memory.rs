@@ -150,12 +150,18 @@ impl Copies {
 pub(crate) struct Backoff {
     /// Sites that are avoided because they refused the application, or it failed there.
     pub(crate) refusals: BTreeMap<Target, Refusal>,
-    /// The sites where it failed.
-    failures: Pauses,
     /// The sites that refused it.
     refused: Pauses,
+    pub(crate) unfit: Option<Box<Unfit>>,
+}
+
+/// The sites that cannot run an application as it is.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Unfit {
+    /// The sites where it failed.
+    failures: Pauses,
     /// A generation, and the sites that could never take one of its Jobs whole.
-    pub(crate) too_small: Option<Box<(i64, Vec<Target>)>>,
+    pub(crate) too_small: (i64, Vec<Target>),
 }
 
 /// The last generation that a site did not take, and for how many milliseconds the site was avoided
@@ -440,7 +446,8 @@ impl Memory {
     /// new.
     pub fn forbid(&mut self, target: Target, generation: i64, reason: String, now: Steady) -> bool {
         let noted = (generation, FAILURE_TTL_MS);
-        let before = self.backoff.failures.insert(target.clone(), noted);
+        let unfit = self.backoff.unfit.get_or_insert_default();
+        let before = unfit.failures.insert(target.clone(), noted);
         self.avoid(target, now, FAILURE_TTL_MS, reason, (generation, true));
         before.is_none_or(|(known, _)| known != generation)
     }
@@ -486,7 +493,7 @@ impl Memory {
     /// Notes that this generation failed at `target`.
     pub(crate) fn fail(&mut self, target: Target, generation: i64, reason: String, now: Steady) {
         let millis = next_pause(
-            &mut self.backoff.failures,
+            &mut self.backoff.unfit.get_or_insert_default().failures,
             &target,
             generation,
             FAILURE_TTL_MS,
@@ -575,7 +582,10 @@ impl Memory {
         let is_other = |target: &Target| !sites.contains(&target.site);
         self.backoff.refusals.retain(|target, _| is_other(target));
         self.backoff.refused.retain(|target, _| is_other(target));
-        self.backoff.failures.retain(|target, _| is_other(target));
+        if let Some(unfit) = &mut self.backoff.unfit {
+            unfit.failures.retain(|target, _| is_other(target));
+            unfit.too_small.1.retain(is_other);
+        }
         for slot in self.slots.values_mut() {
             slot.planner.forget(sites);
         }

@@ -16,14 +16,14 @@ impl Memory {
         let is_new = legacy::read(reason) == Some(Marker::TooWide) && !known.contains(target);
         if is_new {
             let all = [known, std::slice::from_ref(target)].concat();
-            self.backoff.too_small = Some(Box::new((generation, all)));
+            self.backoff.unfit.get_or_insert_default().too_small = (generation, all);
             self.decide_now();
         }
         is_new
     }
 
     fn too_small(&self, generation: i64) -> &[Target] {
-        let known = self.backoff.too_small.as_deref();
+        let known = self.backoff.unfit.as_deref().map(|one| &one.too_small);
         known
             .filter(|one| one.0 == generation)
             .map_or(&[], |one| &one.1)

@@ -19,6 +19,9 @@ use serde_json::Value;
 use super::ApiParts;
 use super::dependents::parameters;
 
+/// When a Job that is placed by itself moves.
+pub(super) const MOVES: &str = "never for a score. It starts again elsewhere if its site is lost or drained, or violates a constraint";
+
 /// Leaves the Applications and Placements of Jobs out of a list, unless it selects by their label or
 /// by a field.
 pub(super) fn hide_applications(asked: &Asked, request: &mut Request) {
@@ -73,8 +76,13 @@ fn turn(parts: &ApiParts, app: &AppKey, (job, own): (&Value, &Job)) -> (String, 
         1 => "1 Job of its namespace is ahead of it".to_owned(),
         count => format!("{count} Jobs of its namespace are ahead of it"),
     };
-    if application(app).is_some_and(|one| Child::of(&one).job == own.uid) {
-        return (format!("for a site; {count}"), Some(app.clone()));
+    let child = application(app).map(|one| Child::of(&one));
+    if let Some(child) = child.filter(|child| child.job == own.uid) {
+        let waits = match child.is_barred {
+            true => "for a site that can run it".to_owned(),
+            false => format!("for a site; {count}"),
+        };
+        return (waits, Some(app.clone()));
     }
     let wanted = child::application(
         job,

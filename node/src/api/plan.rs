@@ -570,6 +570,9 @@ pub(super) async fn why(
         answer["jobs"] = json!(krake_workload::list(&object["status"], "jobs"));
         answer["now"] = json!(now.as_ref().map(|now| &now.decision));
         answer["moves"] = json!(now.as_ref().map(|now| &now.moves));
+        if key.is_job() {
+            answer["moves"] = super::jobs::MOVES.into();
+        }
         answer["nowSlots"] = json!(now.map(|now| now.slots).unwrap_or_default());
     }
     Ok(with_staleness(Json(answer).into_response(), staleness))

@@ -51,7 +51,7 @@ fn a_sweep_that_shares_a_config_map_and_a_secret_succeeds_although_a_site_dies()
     succeeded(&kubectl(
         "wait --for=condition=complete jobs --all --timeout=280s",
     ));
-    let table = succeeded(&kubectl("get jobs -o wide --no-headers"));
+    let table = String::from_utf8(kubectl("get jobs -o wide --no-headers").stdout).unwrap();
     let lines = Vec::from_iter(table.lines().filter(|line| !line.ends_with("stockholm")));
     assert!(lines.len() > count / 2, "{table}");
     for line in lines {
@@ -61,8 +61,8 @@ fn a_sweep_that_shares_a_config_map_and_a_secret_succeeds_although_a_site_dies()
         );
         let name = line.split(' ').next().unwrap();
         assert_eq!(
-            succeeded(&kubectl(&format!("logs job/{name}"))),
-            "hello world\n"
+            kubectl(&format!("logs job/{name}")).stdout,
+            b"hello world\n"
         );
     }
 }

@@ -67,7 +67,7 @@ fn explains(net: &Testnet, job: &str, text: &str) {
 /// The Applications of Jobs.
 fn children(node: &Site) -> usize {
     let path = "/apis/krake.dev/v1/applications?labelSelector=krake.dev%2Fjob";
-    let listed: Value = serde_json::from_str(&succeeded(&node.raw(path))).unwrap();
+    let listed: Value = serde_json::from_slice(&node.raw(path).stdout).unwrap();
     list(&listed, "items").len()
 }
 
@@ -128,7 +128,7 @@ fn a_sweep_uses_all_sites_runs_once_and_leaves_only_its_pods() {
 
 #[test]
 fn a_job_leaves_its_services_only_if_it_cannot_start_there() {
-    let net = Testnet::small(&["--sites", "3"]);
+    let net = Testnet::small(&["--sites", "3", "--gateways"]);
     let (node, runs) = (node(&net), Runs::record(&net));
     let mut wide = reading("wide", 8000, LONG);
     (wide["spec"]["parallelism"], wide["spec"]["completions"]) = (json!(7), json!(7));

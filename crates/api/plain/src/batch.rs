@@ -17,7 +17,6 @@ pub mod uses;
 
 use std::fmt;
 
-use krake_model::jobs::WITH_NAMESPACE;
 use krake_workload::shipped::PLACED;
 use serde_json::Value;
 
@@ -102,9 +101,7 @@ impl Placed {
     pub fn explain(&self) -> String {
         match self {
             Self::Undecided => "not yet; more objects of the namespace may still arrive".to_owned(),
-            Self::Alone => format!(
-                "by itself, because nothing ties it to the site of its namespace. The annotation {WITH_NAMESPACE}=true keeps a new Job there"
-            ),
+            Self::Alone => "by itself, because nothing ties it to its namespace's site".to_owned(),
             Self::Stays(tie, subject) => {
                 let text = TIES
                     .iter()

@@ -471,7 +471,7 @@ fn missing(app: &AppKey, error: ClientError) -> Failure {
     if let Some(job) = app.job() {
         let text = format!("there is no plain Job {job} in namespace {}", app.namespace);
         let help =
-            "`krakectl get jobs -A` lists all; for a Job of an application, ask about that one";
+            "`kubectl get jobs -A` lists all; for a Job of an application, ask about that one";
         return Report::new(Exit::NotFound, "not-found", text)
             .help(help)
             .into();

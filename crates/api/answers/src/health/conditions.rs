@@ -7,7 +7,7 @@ use krake_model::cause::WarningKind;
 use krake_model::command::Action;
 use krake_model::condition::{ConditionType, Reason};
 use krake_workload::data::Claims;
-use krake_workload::jobs::Progress;
+use krake_workload::jobs::{Progress, SUMMARY};
 use krake_workload::pods::pods_of;
 use krake_workload::{data, digest, list, needs, title};
 use serde::Deserialize as _;
@@ -213,16 +213,23 @@ impl Rules<'_> {
     /// A plain Job beside a service has its own status, and says nothing about the service.
     fn failed_jobs(&mut self) {
         if let Some((_, Some(job))) = Progress::of_summary(self.app) {
-            let help = format!(
-                "`kubectl logs job/{job} -n {}` shows its output; create the Job again, or delete it",
-                self.key.namespace
+            let (namespace, summary) = (
+                &self.key.namespace,
+                &self.app["metadata"]["annotations"][SUMMARY],
             );
-            self.report(
-                Degraded,
-                &format!("has a failed Job: Job/{job}"),
-                help,
-                None,
-            );
+            let (what, help) = match summary.as_str().and_then(|text| text.split(' ').nth(2)) {
+                Some(_) => (
+                    "a Job that no site can run",
+                    format!("`krakectl why job {job} -n {namespace}` has the reason"),
+                ),
+                None => (
+                    "a failed Job",
+                    format!(
+                        "`kubectl logs job/{job} -n {namespace}` shows its output; create the Job again, or delete it"
+                    ),
+                ),
+            };
+            self.report(Degraded, &format!("has {what}: Job/{job}"), help, None);
         }
         let failed = &self.status.failed_jobs;
         if failed.is_empty() || self.is_composed() && self.batch.is_none() {

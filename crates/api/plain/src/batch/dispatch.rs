@@ -120,15 +120,19 @@ pub struct Plan<'a> {
 }
 
 /// The value of the annotation [`krake_workload::jobs::SUMMARY`] for these Jobs.
-pub fn summary(jobs: &BTreeMap<&str, &Job>) -> Option<String> {
+pub fn summary(jobs: &BTreeMap<&str, &Job>, children: &BTreeMap<&str, &Child>) -> Option<String> {
     let progress = jobs.values().map(|job| job.progress).min()?;
-    let failed = jobs
-        .iter()
-        .filter(|(_, job)| job.progress == Progress::Failed);
-    let failed = failed
-        .min_by_key(|(_, job)| job.turn)
-        .map(|(name, _)| format!(" {name}"));
-    Some(format!("{progress:?}{}", failed.unwrap_or_default()))
+    let troubled = jobs.iter().filter_map(|(name, job)| match job.progress {
+        Progress::Failed => Some((job.turn, format!(" {name}"))),
+        Progress::Waiting if children.get(name)?.is_barred => {
+            Some((job.turn, format!(" {name} barred")))
+        }
+        _ => None,
+    });
+    Some(format!(
+        "{progress:?}{}",
+        troubled.min().map(|(_, text)| text).unwrap_or_default()
+    ))
 }
 
 /// Compares the Jobs of a namespace with their Applications. Both are listed by the Job's name.

@@ -2,6 +2,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use krake_model::Resources;
+use krake_model::jobs::WITH_NAMESPACE;
 use krake_workload::jobs::Progress;
 use krake_workload::shipped::manifest_of;
 use krake_workload::title;
@@ -9,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::child::{Inheritance, Shared, application};
 use super::choice::{Chooser, Free, Home, first, leave_out};
-use super::dispatch::{Child, Job, Plan, plan};
+use super::dispatch::{Child, Job, Plan, plan, summary};
 use super::*;
 use crate::{manifests_of, object};
 
@@ -340,4 +341,30 @@ fn a_move_of_the_namespace_does_not_start_a_running_job_again() {
         application(&job, Some(&old), (&pinned, &shared))["spec"]["placement"]["pin"].clone()
     });
     assert_eq!(pins, [Value::Null, json!({"site": "lund"})]);
+}
+
+#[test]
+fn the_summary_names_the_first_job_that_has_failed_or_that_no_site_can_run() {
+    let barred = Child {
+        is_barred: true,
+        ..child(2, false)
+    };
+    let of = |first: Progress| {
+        let (first, second) = (
+            Job {
+                progress: first,
+                ..open("a", 0, 1)
+            },
+            open("a", 0, 2),
+        );
+        summary(
+            &[("x", &first), ("y", &second)].into(),
+            &[("y", &barred)].into(),
+        )
+        .unwrap()
+    };
+    assert_eq!(
+        [Progress::Running, Progress::Failed].map(of),
+        ["Running y barred", "Waiting x"]
+    );
 }

@@ -234,7 +234,7 @@ impl Dispatcher {
         let refusal = shares::refusal(catalog, catalog.group_of(&app_of(namespace)), namespace);
         let jobs = jobs.collect();
         let summarized = self
-            .summarize(namespace, summary(&jobs), &known.policy)
+            .summarize(namespace, summary(&jobs, &children), &known.policy)
             .await;
         let plan = plan(&jobs, &children, refusal.map_or(WAITING_OF_CLASS, |_| 1));
         let deletions = join_all(plan.deleted.iter().map(|name| self.delete(namespace, name)));

@@ -140,7 +140,9 @@ fn a_job_that_has_ended_needs_nothing_and_does_not_run_again() {
         succeeded(&node(net).apply(&object));
     }
     for name in ["a", "b", "c", "d"] {
-        succeeded(&node(net).apply(&job(name, "lab", &json!({}))));
+        let mut job = job(name, "lab", &json!({}));
+        job["metadata"]["annotations"]["krake.dev/with-namespace"] = "true".into();
+        succeeded(&node(net).apply(&job));
         node(net).watch(&["jobs", name, "-n", "lab"], "it completes", SOON, |one| {
             one["status"]["succeeded"].as_u64()
         });
@@ -150,14 +152,18 @@ fn a_job_that_has_ended_needs_nothing_and_does_not_run_again() {
         .unwrap()["status"]["copies"][0]["site"]
         .take();
     assert_eq!(at, "stockholm");
+    // A Job that has ended at this site stays there for its log.
+    let at_paris = || {
+        let jobs = net.site("paris").cluster_get(&["jobs", "-A"]).unwrap();
+        let jobs = jobs["items"].as_array().unwrap().iter();
+        Vec::from_iter(jobs.map(|job| job["metadata"]["uid"].clone()))
+    };
+    let before = at_paris();
     net.run(&["chaos", "kill", "stockholm"]);
     prints(net, "get apps -n lab", &["Running", "paris"]);
     prints(net, "get app sum -o jsonpath={.status.phase}", &["Lost"]);
     prints(net, "get app sum", &["Failed", "stockholm"]);
-    assert_eq!(
-        net.site("paris").cluster_get(&["jobs", "-A"]).unwrap()["items"],
-        json!([])
-    );
+    assert_eq!(at_paris(), before);
 }
 
 #[test]

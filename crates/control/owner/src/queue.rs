@@ -391,6 +391,9 @@ impl Memory {
             // Another site gets the ticket.
             self.decide_now();
         }
+        if state == State::Never {
+            self.note_too_small(target, ticket.generation);
+        }
         if let Some(Standing::Forbidden(reason)) = standing {
             self.forbid(target.clone(), ticket.generation, reason.clone(), now);
         }

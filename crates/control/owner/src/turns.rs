@@ -12,8 +12,13 @@ impl Memory {
     /// Notes a refusal by a site that could never take a whole Job of this generation. Returns
     /// whether that is new. The site may then be asked for fewer pods at once.
     pub fn is_newly_too_small(&mut self, target: &Target, generation: i64, reason: &str) -> bool {
+        legacy::read(reason) == Some(Marker::TooWide) && self.note_too_small(target, generation)
+    }
+
+    /// The same for a site whose queue says that the application would never fit.
+    pub(crate) fn note_too_small(&mut self, target: &Target, generation: i64) -> bool {
         let known = self.too_small(generation);
-        let is_new = legacy::read(reason) == Some(Marker::TooWide) && !known.contains(target);
+        let is_new = !known.contains(target);
         if is_new {
             let all = [known, std::slice::from_ref(target)].concat();
             self.backoff.unfit.get_or_insert_default().too_small = (generation, all);

@@ -164,7 +164,12 @@ impl Owner {
         } else if has_new_copies {
             operations.push(records::copies_key(app).put(&after.copies, Expect::Any));
         }
-        operations.extend(self.event_operations(loaded, &status_events(before, &after)));
+        let mut events = status_events(before, &after);
+        // It is normal that a Job waits. One that no site can run gets this event itself.
+        events.retain(|one| {
+            !app.is_job() || one.reason != krake_model::condition::EventReason::NoSuitableSite
+        });
+        operations.extend(self.event_operations(loaded, &events));
         if let Some(read) = &loaded.several {
             operations.push(put_coordination(app, read, read.slots.record.as_ref()));
             for (number, status) in slots.into_iter().take(STATUSES_MAX) {

@@ -165,6 +165,14 @@ impl Call<'_> {
                 .await?;
             let mut listed = Value::clone(&listed);
             set_revision(&mut listed, revision_of(&stored));
+            // Only a list shows the site of a Job.
+            if let Some(Value::Object(labels)) = listed.pointer_mut("/metadata/labels")
+                && labels.remove(krake_workload::shipped::SITE).is_some()
+                && labels.is_empty()
+                && let Some(metadata) = listed["metadata"].as_object_mut()
+            {
+                metadata.remove("labels");
+            }
             if listed == *stored {
                 set_revision(&mut new, revision_of(&stored));
                 let json = HeaderValue::from_static("application/json");

@@ -1,7 +1,7 @@
 //! The site of a Job, and the status of a Job that no site reports on.
 
 use krake_model::Timestamp;
-use krake_workload::jobs::{Progress, is_suspended_by_user};
+use krake_workload::jobs::Progress;
 use krake_workload::shipped::{SITE, has_ended};
 use serde_json::{Value, json};
 
@@ -40,7 +40,7 @@ pub(super) fn show_absent(job: &mut Value, seen: &Seen<'_>, end: Option<Progress
     let mut status = job["status"].clone();
     let (was, is) = (
         condition(&status, "Suspended").is_some_and(|one| one["status"] == "True"),
-        is_suspended_by_user(job),
+        Progress::of_plain(job) == Progress::Suspended,
     );
     // The owner has recorded the end, but the report was lost with the site and the last leader.
     if let Some(end) = end {

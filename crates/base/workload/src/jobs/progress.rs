@@ -95,7 +95,7 @@ impl Progress {
         match has_ended(job) {
             true if list(&job["status"], "conditions").iter().any(has_failed) => Self::Failed,
             true => Self::Succeeded,
-            false if is_suspended_by_user(job) => Self::Suspended,
+            false if is_suspended_by_user(job) && !super::is_queued(job) => Self::Suspended,
             false if job["status"]["ready"].as_u64() > Some(0) => Self::Running,
             false => Self::Waiting,
         }

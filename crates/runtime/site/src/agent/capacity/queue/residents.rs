@@ -131,7 +131,8 @@ impl Capacity {
         Waiter { ticket, workload }: &Waiter,
         usage: &Usage,
     ) -> Result<(Prospect, Vec<Arc<Workload>>), BackendError> {
-        if !ticket.needs.fits(&self.limit) {
+        let needs = self.charged(workload, ticket.needs);
+        if !needs.fits(&self.limit) {
             return Ok((Prospect::Never, Vec::new()));
         }
         let residents = self.residents(backend);
@@ -159,7 +160,7 @@ impl Capacity {
             };
             return Ok((prospect, Vec::new()));
         };
-        let is_allowed = self.limit_without(backend, ticket.uid, ticket.needs);
+        let is_allowed = self.limit_without(backend, ticket.uid, needs);
         let [leaving, jobs] =
             [leaving, jobs].map(|all| Vec::from_iter(all.iter().map(|it| it.uid)));
         let is_bound = !Claims::of(&workload.components).named.is_empty();

@@ -20,7 +20,7 @@ use super::ApiParts;
 use super::dependents::parameters;
 
 /// When a Job that is placed by itself moves.
-pub(super) const MOVES: &str = "never for a score. It starts again elsewhere if its site is lost or drained, or violates a constraint";
+pub(super) const MOVES: &str = "never for a score. It starts again elsewhere if its site is drained or violates a constraint, and after a loss as `failover.mode` says";
 
 /// Leaves the Applications and Placements of Jobs out of a list, unless it selects by their label or
 /// by a field.
@@ -135,7 +135,7 @@ pub(super) fn explain(parts: &ApiParts, app: &AppKey) -> Option<(JobWhy, Option<
         }
         Some(Placed::Alone | Placed::Undecided) => (None, None),
         Some(Placed::Stays(..)) if !is_sent() => {
-            let why = "until its namespace's quota and limit of objects leave enough for it";
+            let why = "until its namespace has a site, and enough is left of its quota and its limit of objects";
             (Some(why.to_owned()), None)
         }
         Some(Placed::Stays(..)) | None => (None, Some(app_of(namespace))),

@@ -242,3 +242,29 @@ fn jobs_inherit_the_policy_wait_for_their_quota_and_outlive_their_site() {
         1
     );
 }
+
+#[test]
+fn a_job_that_stays_and_fits_no_site_holds_back_neither_other_jobs_nor_a_failover() {
+    let net = Testnet::small(&["--sites", "3"]);
+    let (node, runs) = (node(&net), Runs::record(&net));
+    for (name, cpu_millis) in [("huge", 50_000), ("a", 1000), ("b", 1000)] {
+        let mut job = job("default", name, cpu_millis, SHORT);
+        job["metadata"]["annotations"]["krake.dev/with-namespace"] = "true".into();
+        succeeded(&node.apply(&job));
+    }
+    have_succeeded(node, 2);
+    succeeded(&node.apply(&app("web", "10m", "carbon")["spec"]["source"]["manifests"][0]));
+    let serves_at = |site: &str| {
+        until(&format!("the Deployment is ready at {site}"), || {
+            at(net.site(site), "deployments", "web")
+                .is_some_and(|web| web["status"]["readyReplicas"] == 1)
+        });
+    };
+    serves_at("stockholm");
+    net.run(&["chaos", "kill", "stockholm"]);
+    serves_at("paris");
+    until("the Job follows", || {
+        at(net.site("paris"), "jobs", "huge").is_some()
+    });
+    assert_eq!(runs.all().len(), 2);
+}

@@ -37,10 +37,7 @@ impl Memory {
 
 /// Lowers the needs in a problem to what has to be free at once.
 pub(crate) fn narrow(memory: &Memory, problem: &mut Problem) {
-    let passing = |target: &Target| {
-        let refusal = memory.backoff.refusals.get(target);
-        refusal.filter(|one| !one.failed).map(|one| &*one.reason)
-    };
+    let passing = |target: &Target| crate::queue::passing_refusal(memory, target);
     take_turns(problem, passing, memory.too_small(problem.generation));
 }
 

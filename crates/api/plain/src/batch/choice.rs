@@ -7,14 +7,17 @@ use krake_model::jobs::WITH_NAMESPACE;
 use krake_workload::custom::{group_of, is_optional, qualified_kind};
 use krake_workload::data::mounted_by;
 use krake_workload::hooks::HOOK;
+use krake_workload::needs::has_data;
 use krake_workload::pods::pods_of;
 use krake_workload::requests::Requests;
 use krake_workload::shipped::{has_ended, manifest_of, origin};
 use krake_workload::{list, title};
 use serde_json::Value;
 
+use super::child::active_site;
 use super::{Placed, Tie, USED_BYTES_MAX, uses};
 use crate::bundle;
+use crate::compose::starts_namespace;
 
 /// The sources of volumes that are the same at every site.
 const PORTABLE: [&str; 8] = [
@@ -159,7 +162,7 @@ impl<'a> Chooser<'a> {
             })
             .or_else(|| Some(stays(Tie::Operated, title(operated()?))));
         let services = Vec::from_iter(of_kind("Service"));
-        if !sent().any(|one| crate::compose::starts_namespace(&manifest_of(one))) {
+        if !sent().any(|one| starts_namespace(&manifest_of(one))) {
             // The Services exist nowhere until this Job takes them along.
             home = Home::Only;
         } else if let Home::OneOfSeveral(free) = &mut home {
@@ -236,6 +239,45 @@ impl<'a> Chooser<'a> {
 
 fn size(object: &Value) -> usize {
     manifest_of(object).to_string().len()
+}
+
+/// Takes the open Jobs out of a namespace for which the owner has found no site, because one of them
+/// may be the reason. They follow when the rest has a site. If only Jobs have pods, the smallest one
+/// chooses that site. Returns whether some have to wait.
+pub fn yield_to_others(objects: &mut Vec<Value>, application: &Value) -> bool {
+    let spec = &application["spec"];
+    // A site that is only cut off may still run the Jobs of an application that waits for it.
+    let may_leave = || {
+        !has_data(application)
+            && spec["failover"]["mode"]
+                .as_str()
+                .is_none_or(|mode| mode == "prompt")
+    };
+    let is_homeless = active_site(application).is_none_or(|(_, answers)| !answers && may_leave());
+    if !is_homeless || !spec["placement"]["sites"].is_null() {
+        return false;
+    }
+    let is_open =
+        |one: &Value| Placed::of(one).is_some() && bundle::is_sent(one) && !has_ended(one);
+    let is_workload = |one: &Value| {
+        one["kind"] != "Job" && bundle::is_sent(one) && starts_namespace(&manifest_of(one))
+    };
+    let size = |job: &&Value| {
+        let each = Requests::of(&job["spec"]["template"]["spec"], &Value::Null);
+        let resources = each.resources();
+        (
+            each.amounts.len(),
+            resources.cpu_millis,
+            resources.memory_bytes,
+        )
+    };
+    let smallest = objects.iter().filter(|one| is_open(one)).min_by_key(size);
+    let first = smallest
+        .filter(|_| !objects.iter().any(is_workload))
+        .map(title);
+    let count = objects.len();
+    objects.retain(|one| !is_open(one) || Some(title(one)) == first);
+    objects.len() < count
 }
 
 /// Leaves out the Jobs for which the namespace's Application has no capacity, so that they hold

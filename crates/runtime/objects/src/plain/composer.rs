@@ -10,11 +10,13 @@ use krake_consensus::{Batch, Change, Entry, Expect, Operation};
 use krake_kube_api::store::revision_of;
 use krake_kube_api::{ApiError, Kind, marked};
 use krake_model::condition::EventReason;
+use krake_model::decision::Outcome;
 use krake_model::plain::{APP, app_of};
 use krake_model::{GroupId, Revision};
 use krake_node_catalog::catalog::{self, Catalog, put};
 use krake_node_catalog::clock::now;
 use krake_node_catalog::controller::{self, Queue, Reconciler, Requeue};
+use krake_node_catalog::kinds::views::Placement;
 use krake_node_catalog::kinds::{self, CHANGED_BY, FINALIZER, manifests_of};
 use krake_node_catalog::records::{self, APPLICATIONS, OBJECTS};
 use krake_node_catalog::sealed::{Holding, Seals};
@@ -314,6 +316,11 @@ impl Composer {
             contents.objects.len(),
             PLAIN_OBJECTS_MAX.saturating_sub(contents.rights.len() + FREE_OF_JOBS),
         );
+        let key = records::placement_key(&app_of(namespace));
+        let placement = self.catalog.read(&key.view::<Placement>());
+        let decision = placement.and_then(|(placement, _)| placement.status.decision);
+        let is_unplaceable = decision.is_some_and(|one| one.outcome == Outcome::Unplaceable);
+        let yields = is_unplaceable && choice::yield_to_others(&mut contents.objects, old);
         let waits = choice::leave_out(
             &mut contents.objects,
             manifests_of(old),
@@ -321,7 +328,7 @@ impl Composer {
             is_within_quota,
         );
         contents.has_other_jobs |= contents.objects.len() < count;
-        waits
+        yields || waits
     }
 
     async fn sync_sealed(&self, namespace: &str) -> anyhow::Result<()> {

@@ -90,6 +90,7 @@ impl Site {
         let state = SiteState {
             metrics: [("carbon".to_owned(), self.carbon)].into(),
             free: self.reported,
+            total: cores(1000 * CORES),
             kinds: Arc::new(kinds.into()),
             report_age: Some(Duration::ZERO),
             ..SiteState::unreported(self.target.clone())

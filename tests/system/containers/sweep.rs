@@ -20,8 +20,8 @@ fn a_sweep_that_shares_a_config_map_and_a_secret_succeeds_although_a_site_dies()
     let machines = net
         .sites()
         .iter()
-        .map(|site| site.cluster_get(&["nodes"]).unwrap());
-    let count = machines.map(|all| list(&all, "items").len()).sum::<usize>() * 2;
+        .map(|site| site.cluster(&["get", "nodes", "-o", "name"]).stdout);
+    let count = machines.flatten().filter(|byte| *byte == b'\n').count() * 2;
     let container = json!({"name": "c", "image": IMAGE,
         "command": ["sh", "-c", "sleep 15; echo $GREETING $(cat /key/word)"],
         "envFrom": [{"configMapRef": {"name": "input"}}],

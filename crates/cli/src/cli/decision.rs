@@ -7,7 +7,7 @@ mod slots;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use krake_model::application::CopyStatus;
+use krake_model::application::{CopyRole, CopyState, CopyStatus};
 use krake_model::decision::{Candidate, DecisionRecord, Outcome as Decided, Part, Term, Verdict};
 use krake_model::plain::app_of_job;
 use krake_model::{AppKey, Timestamp};
@@ -325,15 +325,24 @@ fn weights(record: &DecisionRecord) -> String {
     }
 }
 
-fn copies(copies: &[CopyStatus], now: Timestamp) -> String {
+fn copies(copies: &[CopyStatus], is_refused: bool, now: Timestamp) -> String {
+    // A site reports its copy as ready without the objects that it refuses.
+    let lacks_workload = |copy: &CopyStatus| {
+        is_refused && copy.role == CopyRole::Active && copy.state == CopyState::Ready
+    };
     Table::indented("  ", copies)
         .column("COPY AT", |copy| match copy.backend.as_str() {
             "" | "default" => copy.site.clone(),
             backend => format!("{}/{backend}", copy.site),
         })
         .column("ROLE", |copy| cell(&json!(copy.role)))
-        .column("STATE", |copy| copy.state)
-        .column("READY", |copy| &copy.ready)
+        .column("STATE", |copy| match lacks_workload(copy) {
+            true => "Refused".to_owned(),
+            false => copy.state.to_string(),
+        })
+        .column("READY", |copy| {
+            or_dash((!lacks_workload(copy)).then_some(&copy.ready))
+        })
         .column("NAMESPACE", |copy| or_dash(copy.namespace.as_ref()))
         .column("SINCE", |copy| clock(copy.since, now))
         .column("MESSAGE", |copy| copy.message.as_deref().unwrap_or(""))
@@ -377,7 +386,11 @@ pub fn why_text(app: &AppKey, why: &Why, now: Timestamp, with_details: bool) -> 
         text += &details(record, why, now);
     }
     if with_details && !why.copies.is_empty() {
-        let _ = write!(text, "\n{}", copies(&why.copies, now));
+        let is_refused = why
+            .health
+            .as_ref()
+            .is_some_and(|one| one.phase == "Refused");
+        let _ = write!(text, "\n{}", copies(&why.copies, is_refused, now));
     }
     if with_details && !why.history.is_empty() {
         let table = Table::indented("  ", &why.history)

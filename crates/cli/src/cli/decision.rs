@@ -498,3 +498,22 @@ fn missing(app: &AppKey, error: ClientError) -> Failure {
     .help("`krakectl get apps -A` lists all; write NAMESPACE/NAME for another namespace")
     .into()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_copy_of_a_refused_application_does_not_look_ready() {
+        let now = Timestamp::from_millis(0);
+        let copy = json!({"site": "oslo", "backend": "default", "role": "active", "state": "Ready",
+            "ready": "0/0", "epoch": krake_model::Epoch::default(), "since": now});
+        let all = [serde_json::from_value(copy).unwrap()];
+        let [refused, other] = [true, false].map(|is_refused| copies(&all, is_refused, now));
+        assert!(
+            refused.contains("Refused") && !refused.contains("0/0"),
+            "{refused}"
+        );
+        assert!(other.contains("Ready") && other.contains("0/0"), "{other}");
+    }
+}

@@ -73,9 +73,10 @@ fn a_kind_that_one_site_admits(net: &Testnet, site: &Site, scratch: &Path) {
     let reader = app("reader", None, &[role]);
     let file = scratch.join("reader.json");
     std::fs::write(&file, reader.to_string()).unwrap();
-    // At first, the node that just started has no reports of the others.
+    // At first, the node that just started has asked neither its cluster nor the other sites.
     wait_for("the plan says which sites admit the kind", SOON, || {
-        let plan = succeeded(&net.krakectl(&["plan", "-f", file.to_str().unwrap()]));
+        let plan = net.krakectl(&["plan", "-f", file.to_str().unwrap()]);
+        let plan = plan.status.success().then(|| succeeded(&plan))?;
         let place = format!("would run at {} ", site.name);
         let refusals = plan.matches("which this site does not admit").count();
         (plan.contains(&place) && refusals == net.sites().len() - 1).then_some(())

@@ -114,7 +114,10 @@ impl Call<'_> {
             let request = self.with_stored_revision(request).await?;
             return Ok(self.by_catalog(request).await);
         }
-        let warnings = self.refresh().await;
+        let warnings = match self.mirror.refresh_for(namespace, name).await {
+            Ok(warnings) => warnings,
+            Err(warnings) => return Ok(with_warnings(self.by_catalog(request).await, &warnings)),
+        };
         let found = match self.mirror.find(namespace, name).await {
             Err(error) if error.code != 404 => return Err(error),
             found => found.ok().and_then(|one| Some((Origin::of(&one)?, one))),

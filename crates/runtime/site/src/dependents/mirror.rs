@@ -149,8 +149,7 @@ impl Mirror {
     /// Makes the mirror of a namespace at least as new as `since`. Returns warnings about sites
     /// that do not answer.
     pub async fn refresh(&self, namespace: Option<&str>, since: Instant) -> Vec<String> {
-        let key = namespace.map(str::to_owned);
-        let turn = Arc::clone(self.collected.lock().entry(key).or_default());
+        let turn = self.turn(namespace);
         let mut collected = turn.lock().await;
         if let Some((_, warnings)) = collected.as_ref().filter(|(at, _)| *at >= since) {
             return warnings.clone();
@@ -160,6 +159,39 @@ impl Mirror {
         self.show(namespace).await;
         *collected = Some((begun, warnings.clone()));
         warnings
+    }
+
+    /// Like [`Self::refresh`], but only if a site has a dependent that may be shown as `name`. A
+    /// client that applies thousands of new Jobs would otherwise have all others read for each.
+    ///
+    /// # Errors
+    /// The warnings, if no site has such a dependent.
+    pub async fn refresh_for(
+        &self,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Vec<String>, Vec<String>> {
+        let turn = self.turn(Some(namespace));
+        let mut collected = turn.lock().await;
+        let begun = Instant::now();
+        let warnings = self.collect(Some(namespace)).await;
+        let is_it = |(origin, _): &(Origin, Value)| origin.names().iter().any(|it| it == name);
+        let found = self.found.lock().await;
+        if !found
+            .get(namespace)
+            .is_some_and(|all| all.iter().any(is_it))
+        {
+            return Err(warnings);
+        }
+        drop(found);
+        self.show(Some(namespace)).await;
+        *collected = Some((begun, warnings.clone()));
+        Ok(warnings)
+    }
+
+    fn turn(&self, namespace: Option<&str>) -> Arc<tokio::sync::Mutex<Collected>> {
+        let key = namespace.map(str::to_owned);
+        Arc::clone(self.collected.lock().entry(key).or_default())
     }
 
     /// Asks the sites, and returns the warnings.

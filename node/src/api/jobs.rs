@@ -119,9 +119,9 @@ pub(super) fn explain(parts: &ApiParts, app: &AppKey) -> Option<(JobWhy, Option<
         Progress::Running => "runs",
         Progress::Waiting => "waits",
     };
+    let application = catalog.read(&records::app_key(&app_of(namespace)));
+    let application = application.map(|(one, _)| one).unwrap_or_default();
     let is_sent = || {
-        let application = catalog.read(&records::app_key(&app_of(namespace)));
-        let application = application.map(|(one, _)| one).unwrap_or_default();
         let mut manifests = manifests_of(&application).iter();
         manifests.any(|one| origin(one).is_some_and(|(uid, _)| uid == own.uid))
     };
@@ -137,6 +137,14 @@ pub(super) fn explain(parts: &ApiParts, app: &AppKey) -> Option<(JobWhy, Option<
         Some(Placed::Stays(..)) if !is_sent() => {
             let why = "until its namespace has a site, and enough is left of its quota and its limit of objects";
             (Some(why.to_owned()), None)
+        }
+        // The status of the namespace's Application may be about another Job.
+        Some(Placed::Stays(..)) | None if site.is_some() => {
+            let pods = format!(
+                "for its pods in that cluster; `kubectl describe pods -n {namespace} -l job-name={}` has their state",
+                job["metadata"]["name"].as_str().unwrap_or_default()
+            );
+            ((own.progress == Progress::Waiting).then_some(pods), None)
         }
         Some(Placed::Stays(..)) | None => (None, Some(app_of(namespace))),
     };

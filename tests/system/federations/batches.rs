@@ -261,6 +261,20 @@ fn a_job_that_stays_and_fits_no_site_holds_back_neither_other_jobs_nor_a_failove
         });
     };
     serves_at("stockholm");
+    explains(&net, "huge", "-l job-name=huge");
+    succeeded(&ctl(&net, "logs job/a"));
+    refused(&ctl(&net, "logs job/none"), &["not found"]);
+    // A namespace with volumes fails over only if its user has said so.
+    let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "cache"},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
+    let policy = json!({"apiVersion": "krake.dev/v1", "kind": "Application", "metadata": {"name": "objects"},
+        "spec": {"source": {"namespace": {}}, "failover": {"mode": "prompt"}}});
+    for object in [policy, claim] {
+        succeeded(&node.apply(&object));
+    }
+    until("the site has the claim", || {
+        at(net.site("stockholm"), "persistentvolumeclaims", "cache").is_some()
+    });
     net.run(&["chaos", "kill", "stockholm"]);
     serves_at("paris");
     until("the Job follows", || {

@@ -127,3 +127,23 @@ fn the_namespace_with_the_smaller_share_comes_first_also_after_a_restart() {
     delete(net, "first2");
     assert_eq!(settled(net, 4, 2), ["first3", "old0", "young0", "young1"]);
 }
+
+#[test]
+fn a_preempted_job_gets_an_event_and_waits_again() {
+    let net = &testnet("--sites=1");
+    let runs = krake_tests::jobs::Runs::record(net);
+    for (name, key, value) in [("low", "preemptible", "true"), ("urgent", "priority", "1")] {
+        let mut job = krake_tests::jobs::job("default", name, 6000, Duration::from_secs(3600));
+        job["metadata"]["annotations"][format!("krake.dev/{key}")] = value.into();
+        succeeded(&node(net).apply(&job));
+        runs.until(1, SOON, |run| run.name == name);
+    }
+    wait_for("the event names the Job", SOON, || {
+        let events = node(net).get(&["events"])?;
+        let is_it =
+            |one: &&Value| one["reason"] == "Preempted" && one["involvedObject"]["name"] == "low";
+        events["items"].as_array()?.iter().find(is_it).map(drop)
+    });
+    node(net).delete(&["jobs", "urgent"]);
+    runs.until(2, SOON, |run| run.name == "low");
+}

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use krake_model::jobs::WITH_NAMESPACE;
 use krake_tests::apps::{app, ctl, ctl_with, node, says, until};
-use krake_tests::jobs::{Runs, job};
+use krake_tests::jobs::{Run, Runs, job};
 use krake_tests::{Testnet, succeeded, wait_for};
 use serde_json::{Value, json};
 
@@ -49,12 +49,27 @@ fn jobs_that_exceed_every_site_run_in_turn() {
 }
 
 #[test]
-fn the_limit_of_a_site_counts_all_pods_of_a_wide_job() {
+fn a_job_that_is_wider_than_the_limit_of_its_site_runs_within_it() {
     let net = &Testnet::small(&["--sites=1", "--set=capacity.cpu=\"10\""]);
     let runs = Runs::record(net);
     succeeded(&node(net).apply(&application("wide", &[wide("default", "wide", 5)])));
-    says(net, "wide", "the limit that the site's operator has set");
-    assert!(runs.all().is_empty());
+    succeeded(&node(net).apply(&wide("lab", "plain", 5)));
+    let all = runs.until(10, SOON, |run| run.has_succeeded);
+    let beside = |run: &Run| {
+        let runs = |other: &&Run| other.start <= run.start && other.end > Some(run.start);
+        all.iter().filter(runs).count()
+    };
+    assert_eq!(all.iter().map(beside).max(), Some(2), "{all:?}");
+
+    let forever = |name| job("lab", name, 4000, Duration::from_secs(3600));
+    let mut long = forever("long");
+    (long["spec"]["parallelism"], long["spec"]["completions"]) = (5.into(), 5.into());
+    for job in [forever("other"), long] {
+        succeeded(&node(net).apply(&job));
+        runs.until(1, SOON, |run| job["metadata"]["name"] == run.name);
+    }
+    node(net).delete(&["jobs", "other", "-n", "lab"]);
+    runs.until(2, SOON, |run| run.name == "long");
 }
 
 #[test]

@@ -73,6 +73,9 @@ pub struct Finding {
     /// The namespace and the cause, if it is about a plain Job that is placed by itself.
     #[serde(skip)]
     pub(crate) batch: Option<(String, String)>,
+    /// The `batch` of findings that say the same in more detail.
+    #[serde(skip)]
+    pub(crate) repeats: Option<(String, String)>,
 }
 
 impl Finding {
@@ -233,8 +236,9 @@ fn of_batch(all: &[&Finding]) -> Option<Finding> {
 
 /// The most urgent of the findings about applications. Jobs have one for each namespace and cause.
 pub fn worst<'a>(findings: impl Iterator<Item = &'a Finding>) -> Vec<Finding> {
-    let (of_jobs, of_apps): (Vec<_>, Vec<_>) = findings.partition(|one| one.batch.is_some());
+    let (of_jobs, mut of_apps): (Vec<_>, Vec<_>) = findings.partition(|one| one.batch.is_some());
     let batches = of_jobs.into_iter().into_group_map_by(|one| &one.batch);
+    of_apps.retain(|one| !batches.contains_key(&one.repeats));
     let batches = Vec::from_iter(batches.values().filter_map(|all| of_batch(all)));
     let all = of_apps.iter().copied().chain(&batches);
     let (symptoms, others): (Vec<_>, Vec<_>) = all.partition(|one| one.is_symptom);

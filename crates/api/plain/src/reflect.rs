@@ -19,6 +19,7 @@ mod warnings;
 
 use krake_model::Timestamp;
 use krake_model::command::Action;
+use krake_model::condition::EventReason;
 use krake_model::decision::Candidate;
 use krake_workload::custom;
 use krake_workload::jobs::Progress;
@@ -62,8 +63,8 @@ pub struct Changes {
     pub written: Vec<Value>,
     /// Objects to remove.
     pub removed: Vec<Value>,
-    /// The objects that sites have begun to refuse, each with the reason.
-    pub refusals: Vec<(Value, String)>,
+    /// The refusals and preemptions that have just happened.
+    pub events: Vec<Warning>,
     /// All problems that only an event shows, also those that were returned before.
     pub warnings: Vec<Warning>,
     /// When something is due without another report.
@@ -96,8 +97,17 @@ pub fn reflect(namespace: Namespace<'_>, now: Timestamp) -> Changes {
                 jobs::show_absent(&mut object, &seen, namespace.end, now);
                 jobs::show_site(&mut object, stored, namespace);
             }
-            if let Some(why) = refusals::show(&mut object, namespace, now) {
-                changes.refusals.push((object.clone(), why));
+            let refusal = refusals::show(&mut object, namespace, now);
+            let preemption = jobs::preemption(stored, namespace);
+            for (reason, message) in [
+                (EventReason::Refused, refusal),
+                (EventReason::Preempted, preemption),
+            ] {
+                changes.events.extend(message.map(|message| Warning {
+                    object: object.clone(),
+                    reason,
+                    message,
+                }));
             }
         }
         let history = derived.iter().copied().filter(|one| is_of(one, stored));

@@ -39,6 +39,15 @@ impl AppKey {
     /// The command for an action on this application, in backticks.
     pub fn command(&self, action: Action<'_>) -> String {
         let Self { namespace, name } = self;
+        match (self.job(), action) {
+            (Some(job), Action::Logs) => {
+                return format!("`krakectl logs job/{job} -n {namespace}`");
+            }
+            (Some(job), Action::Why | Action::WhyInDetail | Action::Describe) => {
+                return format!("`krakectl why job {job} -n {namespace} --details`");
+            }
+            _ => {}
+        }
         let app = match KIND_WORDS.contains(&namespace.as_str()) {
             true => format!("{name} -n {namespace}"),
             false => self.to_string(),
@@ -81,5 +90,7 @@ mod tests {
             let app = AppKey::new(namespace, "db");
             assert_eq!(app.command(action), format!("`krakectl {text}`"));
         }
+        let job = crate::plain::app_of_job("lab", "a.1");
+        assert_eq!(job.command(Action::Logs), "`krakectl logs job/a.1 -n lab`");
     }
 }

@@ -186,6 +186,7 @@ names! {
         JobWaiting(NORMAL, APP): "a [Job that may wait](../jobs.md) has a plan",
         JobStarted(NORMAL, APP): "a Job that may wait has started",
         JobStartedLate(WARNING, APP): "such a Job has started too late for its deadline",
+        Preempted(WARNING, "plain Job"): "it has given way, and waits again",
         LeftOut(WARNING, "plain object"): "its site runs without this object of an optional kind",
         NoSuitableSite(WARNING, "Application, plain object"): "no site fits",
         Degraded(WARNING, APP): "it was ready, and is not now",

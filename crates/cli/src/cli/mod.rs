@@ -141,7 +141,7 @@ async fn run(cli: &Cli, ui: Ui) -> Outcome<u8> {
         _ => "",
     };
     let (namespace, _) = wait::split_name(app);
-    let may_be_job = matches!(cli.command, Command::Why(_));
+    let may_be_job = matches!(cli.command, Command::Why(_) | Command::Logs(_));
     let namespace = namespace.filter(|word| !(may_be_job && decision::is_job(word)));
     global.namespace = namespace.map(str::to_owned).or(global.namespace);
     let session = Session::new(&global, ui).await?;

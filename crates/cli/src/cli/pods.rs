@@ -7,8 +7,10 @@ mod spdy;
 
 use clap::Args;
 use krake_model::command::Action;
+use krake_model::plain::app_of_job;
 use serde_json::Value;
 
+use super::decision::is_job;
 use super::exit::Exit;
 use super::report::{Failure, Outcome, Report};
 use super::session::Session;
@@ -20,7 +22,7 @@ const PING: std::time::Duration = std::time::Duration::from_secs(5);
 /// Which pods a command is for.
 #[derive(Debug, Args)]
 pub struct Choice {
-    /// The application, as NAME or NAMESPACE/NAME
+    /// The application, as NAME or NAMESPACE/NAME, or a Job, as job/NAME
     #[arg(value_name = "[NS/]APP")]
     pub(super) app: String,
     /// Only this pod of the application, from `krakectl get pods`
@@ -89,14 +91,41 @@ impl Choice {
             .unwrap_or((&session.namespace, &self.app))
     }
 
+    /// The name after `job/`. An application in a namespace `job` has the same form.
+    fn job(&self) -> Option<&str> {
+        let (word, name) = self.app.split_once('/')?;
+        is_job(word).then_some(name)
+    }
+
+    /// The path of the Job, if one is named.
+    fn job_path(&self, session: &Session) -> Option<String> {
+        let (namespace, name) = (encode(&session.namespace), encode(self.job()?));
+        Some(format!("/apis/batch/v1/namespaces/{namespace}/jobs/{name}"))
+    }
+
     /// The chosen pods, best first.
     async fn all(&self, session: &Session) -> Outcome<Vec<Pod>> {
         let (namespace, app) = self.names(session);
+        let selector = format!("krake.dev/app={app}");
+        match (
+            self.selected(session, namespace, &selector).await,
+            self.job(),
+        ) {
+            (Ok(pods), _) if !pods.is_empty() => Ok(pods),
+            (_, Some(job)) => {
+                let selector = format!("job-name={job}");
+                self.selected(session, &session.namespace, &selector).await
+            }
+            (pods, None) => pods,
+        }
+    }
+
+    async fn selected(&self, session: &Session, namespace: &str, by: &str) -> Outcome<Vec<Pod>> {
         let site = self
             .site
             .as_ref()
             .map(|site| format!(",krake.dev/site={site}"));
-        let selector = encode(&format!("krake.dev/app={app}{}", site.unwrap_or_default()));
+        let selector = encode(&format!("{by}{}", site.unwrap_or_default()));
         let path = format!(
             "{}?labelSelector={selector}",
             pods().collection(Some(namespace))
@@ -118,18 +147,20 @@ impl Choice {
     /// The error when there is no pod to use.
     async fn none(&self, session: &Session, what: &str) -> Failure {
         let (namespace, app) = self.names(session);
-        if let Err(error) = session
-            .client
-            .get(&Resource::applications().object(namespace, app))
-            .await
-        {
-            return error.into();
+        let report = format!("{namespace}/{app} has no {what}");
+        let report = Report::new(Exit::NotFound, "no-pod", report);
+        let path = Resource::applications().object(namespace, app);
+        match (session.client.get(&path).await, self.job_path(session)) {
+            (Ok(_), _) => {}
+            (Err(error), None) => return error.into(),
+            (Err(_), Some(path)) => {
+                let why = app_of_job(&session.namespace, app).command(Action::Why);
+                return match session.client.get(&path).await {
+                    Ok(_) => report.help(format!("{why} says what it waits for")).into(),
+                    Err(error) => error.into(),
+                };
+            }
         }
-        let report = Report::new(
-            Exit::NotFound,
-            "no-pod",
-            format!("{namespace}/{app} has no {what}"),
-        );
         let help = format!(
             "`krakectl get pods -n {namespace}` lists the pods, and {describe} says why it does not run",
             describe = krake_model::AppKey::new(namespace, app).command(Action::Describe)

@@ -69,6 +69,8 @@ pub struct Machine {
     reserved: Option<Epoch>,
     /// When the last repair ended, and the shortest pause before the next one.
     repair: Option<(Steady, Duration)>,
+    /// The most pods that the operator's limit has left to its Job.
+    width: Option<u64>,
 }
 
 impl Machine {
@@ -173,6 +175,13 @@ impl Machine {
     /// Makes the next step apply the copy again, because it was stopped or its backend was reset.
     pub const fn restart(&mut self) {
         self.applied = None;
+    }
+
+    /// Does the same if its Job may have more pods than before.
+    pub fn widen(&mut self, width: Option<u64>) {
+        if width > self.width {
+            (self.width, self.applied) = (width, None);
+        }
     }
 
     /// How long to wait before a repair. `None`: it starts now.

@@ -248,6 +248,12 @@ impl Queue {
     /// Removes the ticket of an application whose owner has got a reservation.
     pub fn served(&mut self, uid: &AppUid) {
         self.entries.remove(uid);
+        // A Job that has given way and returns is not preempted again for the same ticket.
+        for entry in self.entries.values_mut() {
+            if let State::Preempting(victims, _) = &mut entry.state {
+                victims.retain(|one| one.uid != *uid);
+            }
+        }
         self.reserved.take_if(|(holder, _)| holder == uid);
     }
 

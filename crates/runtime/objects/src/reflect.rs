@@ -369,7 +369,7 @@ impl Reflector {
         });
         let removed = changes.removed.iter().filter_map(place);
         let removed = removed.map(|(key, expect)| Operation::Delete { key, expect });
-        let events = self.events(app, changes.refusals);
+        let events = self.events(app, changes.events);
         let events = events.into_iter().chain(self.warn(app, changes.warnings));
         written.chain(removed).chain(events).collect()
     }
@@ -401,14 +401,14 @@ impl Reflector {
         operations
     }
 
-    /// Writes an event for each refusal, and deletes the oldest ones.
-    fn events(&self, app: &AppKey, refusals: Vec<(Value, String)>) -> Vec<Operation> {
+    /// Writes an event for each refusal and preemption, and deletes the oldest ones.
+    fn events(&self, app: &AppKey, news: Vec<Warning>) -> Vec<Operation> {
         let (mut operations, expect) = (Vec::new(), Expect::Any);
         let begin = format!("{}.refused-", app.name);
         let key = |name: &str| records::object_key("events", &app.namespace, name);
-        for (object, message) in refusals.into_iter().take(EVENTS_MAX) {
+        for one in news.into_iter().take(EVENTS_MAX) {
             let name = format!("{begin}{}", uuid::Uuid::new_v4().simple());
-            let event = event_about(app, &object, (EventReason::Refused, message), &name);
+            let event = event_about(app, &one.object, (one.reason, one.message), &name);
             operations.extend(event.map(|new| put(key(&name), records::write(&new), expect)));
         }
         if !operations.is_empty() {

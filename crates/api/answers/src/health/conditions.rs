@@ -16,6 +16,8 @@ use super::HealthState::{Degraded, Down};
 use super::Rules;
 use crate::doctor::{Severity, of_data, of_transfers};
 
+const HAS_NO_SITE: &str = "has no site";
+
 pub(super) fn changed(condition: &Condition) -> Option<Timestamp> {
     Timestamp::deserialize(serde_json::Value::from(&*condition.last_transition_time)).ok()
 }
@@ -144,7 +146,7 @@ impl Rules<'_> {
             }
         });
         let has_pods = |one| pods_of(one).is_ok_and(|pods| pods.is_some_and(|pods| pods.count > 0));
-        let has_none = &format!("has no site: {message}");
+        let has_none = &format!("{HAS_NO_SITE}: {message}");
         if self.status.no_site_admits {
             self.report(
                 Degraded,
@@ -217,19 +219,22 @@ impl Rules<'_> {
                 &self.key.namespace,
                 &self.app["metadata"]["annotations"][SUMMARY],
             );
-            let (what, help) = match summary.as_str().and_then(|text| text.split(' ').nth(2)) {
-                Some(_) => (
+            let is_barred = summary.as_str().is_some_and(|it| it.split(' ').count() > 2);
+            let (what, help) = match is_barred {
+                true => (
                     "a Job that no site can run",
                     format!("`krakectl why job {job} -n {namespace}` has the reason"),
                 ),
-                None => (
+                false => (
                     "a failed Job",
                     format!(
                         "`kubectl logs job/{job} -n {namespace}` shows its output; create the Job again, or delete it"
                     ),
                 ),
             };
-            self.report(Degraded, &format!("has {what}: Job/{job}"), help, None);
+            let repeats = (namespace.clone(), HAS_NO_SITE.to_owned());
+            let finding = self.report(Degraded, &format!("has {what}: Job/{job}"), help, None);
+            finding.repeats = is_barred.then_some(repeats);
         }
         let failed = &self.status.failed_jobs;
         if failed.is_empty() || self.is_composed() && self.batch.is_none() {

@@ -18,7 +18,7 @@ const NOT_INHERITED: [(&str, &[&str]); 3] = [
         &["sites", "replicas", "spread", "volumes", "jobs"],
     ),
     ("/placement/pin", &["volumes"]),
-    ("/migration", &["data", "maxDowntime"]),
+    ("/migration", &["data", "maxDowntime", "copyAfterStop"]),
 ];
 
 /// What the Applications of a namespace's Jobs have in common.

@@ -247,11 +247,9 @@ fn size(object: &Value) -> usize {
 pub fn yield_to_others(objects: &mut Vec<Value>, application: &Value) -> bool {
     let spec = &application["spec"];
     // A site that is only cut off may still run the Jobs of an application that waits for it.
-    let may_leave = || {
-        !has_data(application)
-            && spec["failover"]["mode"]
-                .as_str()
-                .is_none_or(|mode| mode == "prompt")
+    let may_leave = || match spec["failover"]["mode"].as_str() {
+        Some(mode) => mode != "never",
+        None => !has_data(application) || spec["migration"]["enabled"] == true,
     };
     let is_homeless = active_site(application).is_none_or(|(_, answers)| !answers && may_leave());
     if !is_homeless || !spec["placement"]["sites"].is_null() {

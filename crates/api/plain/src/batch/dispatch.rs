@@ -16,7 +16,7 @@ use crate::{is_deleted, manifests_of};
 
 /// The Applications without a site that each class of Jobs has.
 pub const WAITING_OF_CLASS: usize = 16;
-/// The Applications without a site that a namespace has.
+/// The Applications without a site that a namespace has. The first of each class may double that.
 const WAITING_MAX: usize = 128;
 /// From this number of Applications that no site can run, their classes get no more.
 const BARRED_MAX: usize = 32;
@@ -163,7 +163,7 @@ pub fn plan<'a>(
         plan.kept.push(name);
     }
     let has_barred_enough = barred.values().sum::<usize>() >= BARRED_MAX;
-    let left = WAITING_MAX.saturating_sub(waiting.values().sum());
+    let count: usize = waiting.values().sum();
     let mut next = Vec::from_iter(jobs.iter().filter(|(name, job)| {
         let is_hopeless = has_barred_enough && barred.contains_key(&*job.class);
         !(job.is_over
@@ -182,7 +182,9 @@ pub fn plan<'a>(
     }
     // Each class gets its first Application before any gets its second.
     ranked.sort_unstable();
-    ranked.truncate(left);
+    let firsts = ranked.partition_point(|(rank, ..)| *rank == 0);
+    let [left, left_for_firsts] = [1, 2].map(|times| (times * WAITING_MAX).saturating_sub(count));
+    ranked.truncate(left.max(firsts.min(left_for_firsts)));
     ranked.sort_unstable_by_key(|(_, turn, _)| *turn);
     plan.created = ranked.into_iter().map(|(.., name)| name).collect();
     plan

@@ -237,6 +237,20 @@ fn child(job: u64, is_placed: bool) -> Child {
 }
 
 #[test]
+fn many_jobs_that_wait_do_not_keep_another_class_from_its_first_application() {
+    let names = Vec::from_iter((0..130).map(|number| number.to_string()));
+    let class = |number| if number < 128 { "gpu" } else { "cpu" };
+    let all = || names.iter().map(String::as_str).zip(0..);
+    let jobs = Vec::from_iter(all().map(|(name, number)| (name, open(class(number), 0, number))));
+    let children = Vec::from_iter(
+        all()
+            .take(128)
+            .map(|(name, number)| (name, child(number, false))),
+    );
+    assert_eq!(planned(&jobs, &children).created, ["128"]);
+}
+
+#[test]
 fn only_the_first_jobs_of_each_class_get_an_application() {
     let jobs = [
         ("z", open("small", 0, 1)),

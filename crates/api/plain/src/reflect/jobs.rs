@@ -1,6 +1,7 @@
 //! The site of a Job, and the status of a Job that no site reports on.
 
 use krake_model::Timestamp;
+use krake_model::jobs::PREEMPTIBLE;
 use krake_workload::jobs::Progress;
 use krake_workload::shipped::{SITE, has_ended};
 use serde_json::{Value, json};
@@ -30,6 +31,19 @@ pub(super) fn show_site(job: &mut Value, stored: &Value, namespace: Namespace<'_
         None if is_apart(job) && !has_ended(job) && !is_placed() => annotate(job, SITE, None),
         None => {}
     }
+}
+
+/// Says that a Job has been preempted. Nothing else takes an open Job from its site before it has
+/// another one.
+pub(super) fn preemption(stored: &Value, namespace: Namespace<'_>) -> Option<String> {
+    let annotations = &stored["metadata"]["annotations"];
+    let (site, copies) = (annotations[SITE].as_str()?, namespace.copies);
+    let is_withdrawn =
+        !copies.is_empty() && copies.iter().all(|one| one.standing == Standing::Ends);
+    let is_open = !has_ended(stored) && !crate::is_deleted(stored) && namespace.end.is_none();
+    (is_withdrawn && is_open && is_apart(stored) && annotations[PREEMPTIBLE] == "true").then(|| {
+        format!("{site} has stopped it for a lost service, or for a Job with a higher priority; it waits again")
+    })
 }
 
 /// Does what a cluster would do for a Job that is placed by itself, and that no live site has.

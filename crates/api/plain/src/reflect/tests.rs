@@ -142,7 +142,7 @@ fn a_refusal_is_told_once_and_never_lets_a_move_lose_the_object() {
     let new = (Counts, Progressing, refused);
     let moving = [new.clone(), (StandsIn, Ready, running(2, 2))];
     let told = [&moving[..], &moving[..1], &moving[..1]]
-        .map(|sites| play(&mut objects, sites).refusals.len());
+        .map(|sites| play(&mut objects, sites).events.len());
     assert_eq!(told, [0, 1, 0]);
     let annotations = &objects[0]["metadata"]["annotations"];
     assert_eq!(annotations[REFUSED], "oslo refuses it: no");

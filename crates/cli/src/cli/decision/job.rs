@@ -2,6 +2,7 @@
 
 use krake_answers::decisions::JobWhy;
 use krake_model::AppKey;
+use krake_model::command::Action;
 
 use super::brief::paragraph;
 
@@ -16,7 +17,12 @@ pub(super) fn text(app: &AppKey, job: &JobWhy, rest: Option<&str>) -> String {
         at.unwrap_or_default()
     );
     let mut text = paragraph("", &headline);
-    for (label, line) in [("waits", job.waits.as_ref()), ("placed", Some(&job.placed))] {
+    let logs = (job.state == "has failed").then(|| app.command(Action::Logs));
+    for (label, line) in [
+        ("waits", job.waits.as_ref()),
+        ("placed", Some(&job.placed)),
+        ("output", logs.as_ref()),
+    ] {
         text.extend(line.map(|line| paragraph(&format!("  {label:9}"), line)));
     }
     let is_labelled = |line: &&str| line.starts_with("  ") && !line.starts_with("   ");

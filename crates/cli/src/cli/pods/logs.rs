@@ -100,8 +100,13 @@ impl LogsArgs {
         let path = crate::client::Resource::applications().object(namespace, app);
         let is_narrow =
             self.choice.pod.is_some() || pods.iter().any(|pod| self.init_state(pod).is_some());
-        match session.client.get(&path).await {
+        let mut found = session.client.get(&path).await;
+        if let Some(path) = self.choice.job_path(session).filter(|_| found.is_err()) {
+            found = session.client.get(&path).await;
+        }
+        match found {
             Err(error) => error.is_not_found(),
+            Ok(job) if job["kind"] == "Job" => krake_workload::shipped::has_ended(&job),
             Ok(_) if pods.is_empty() => false,
             Ok(app) => {
                 let mut conditions = list(&app["status"], "conditions").iter();

@@ -9,9 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use krake_driver::Workload;
-use krake_model::{AppUid, Timestamp};
+use krake_model::{AppUid, Resources, Timestamp};
 use krake_placement::exchange::Leaver;
 use krake_placement::queue::{CALL_MS, Prospect, Ticket};
+use krake_workload::needs::needs_of;
 use krake_workload::pods::grace;
 use krake_workload::requests::Amounts;
 
@@ -32,6 +33,9 @@ const GRACE_MAX: Duration = Duration::from_secs(600);
 const RETELL_MS: i64 = 1_000;
 /// The most prospects that one round finds. Each needs a copy of the backend's pods.
 const WEIGHINGS_MAX: usize = 4;
+/// A round finds as many again for tickets that are overdue by so many milliseconds. Those at the end
+/// of a long queue would otherwise never have their turn.
+const OVERDUE_MS: i64 = 10_000;
 
 /// When the prospect of a ticket has to be found again.
 pub(super) const fn next_weighing(
@@ -208,7 +212,9 @@ impl Queue {
                 }
                 (Stage::Weigh, _) => {
                     round.current = Some((uid, Stage::Pass));
-                    if entry.due <= round.now && round.weighings < WEIGHINGS_MAX {
+                    let is_overdue = entry.due.plus_millis(OVERDUE_MS) <= round.now;
+                    let most = WEIGHINGS_MAX << usize::from(is_overdue);
+                    if entry.due <= round.now && round.weighings < most {
                         round.weighings += 1;
                         return Some(Step::Weigh(entry.waiter.clone()));
                     }
@@ -272,7 +278,18 @@ impl Queue {
         if prospect == Prospect::Never {
             return self.remove(uid, promises);
         }
-        if victims.is_empty() || !ticket.may_reserve {
+        // Capacity that is kept for another namespace must not make up for too few victims.
+        let freed = victims
+            .iter()
+            .filter_map(|one| needs_of(&one.components).ok());
+        let freed = freed.fold(Resources::ZERO, |sum, one| {
+            sum.saturating_add(&one.resources)
+        });
+        let is_kept = self
+            .holder()
+            .is_some_and(|it| it.namespace() != ticket.app.namespace);
+        let overtakes = is_kept && !ticket.rank.is_lost && !ticket.needs.fits(&freed);
+        if victims.is_empty() || !ticket.may_reserve || overtakes {
             return;
         }
         let graces = victims.iter().map(|one| grace(&one.components));

@@ -14,13 +14,62 @@ use krake_plain::batch::choice::{Chooser, Free, Home};
 use krake_plain::batch::{Placed, Tie};
 use krake_plain::compose::Contents;
 use serde_json::Value;
+use tokio::time::Instant;
 
+use super::composer::QUIET;
 use super::jobs;
 
 /// How long a Job waits while objects of its namespace keep changing, or for an object that it uses.
 const BUSY_TIME: Duration = Duration::from_secs(10);
 /// How long it waits if both holds, and for the site of its namespace.
 const PATIENCE: Duration = Duration::from_secs(60);
+
+/// A longer time without a write ends a stream of Jobs.
+const STREAM_GAP: Duration = Duration::from_secs(3);
+
+/// When the objects of a namespace with undecided Jobs were written.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Arrivals {
+    last: Instant,
+    /// Since when only Jobs and their inputs have arrived, without a gap.
+    streams_since: Instant,
+}
+
+impl Arrivals {
+    /// The arrivals after a write to a key.
+    pub(super) fn after(before: Option<Self>, key: &str, now: Instant) -> Self {
+        let is_of = |plural| key.starts_with(&records::kind_prefix(plural));
+        let may_tie = ![jobs::PLURAL, "configmaps", "secrets"]
+            .into_iter()
+            .any(is_of);
+        let stream = before.filter(|before| !may_tie && now - before.last < STREAM_GAP);
+        Self {
+            last: now,
+            streams_since: stream.map_or(now, |before| before.streams_since),
+        }
+    }
+
+    /// The time until the namespace counts as quiet.
+    pub(super) fn until_quiet(&self, now: Instant) -> Duration {
+        QUIET.saturating_sub(now - self.last)
+    }
+
+    /// Whether they have no effect on a later write.
+    pub(super) fn are_over(&self, now: Instant) -> bool {
+        now - self.last >= STREAM_GAP
+    }
+
+    /// The age at which a Job is decided. A stream has no end to wait for.
+    fn ripe_age(&self, now: Instant) -> Duration {
+        if self.until_quiet(now).is_zero() {
+            Duration::ZERO
+        } else if now - self.streams_since >= BUSY_TIME {
+            QUIET
+        } else {
+            BUSY_TIME
+        }
+    }
+}
 
 fn home(federation: &Federation, namespace: &str, application: &Value) -> Option<Home> {
     let (site, _) = active_site(application)?;
@@ -53,12 +102,12 @@ pub(super) fn choose(
     federation: &Federation,
     (namespace, contents): (&str, &Contents),
     undecided: &[(String, Entry)],
-    is_quiet: bool,
+    arrivals: Option<Arrivals>,
 ) -> Result<Choices, RecordError> {
+    let ripe_age = arrivals.map_or(Duration::ZERO, |it| it.ripe_age(Instant::now()));
+    let is_quiet = ripe_age.is_zero();
     let age = |entry: &Entry| Duration::from_millis(now().millis_since(entry.created.timestamp()));
-    let ripe = undecided
-        .iter()
-        .filter(|(_, entry)| is_quiet || age(entry) >= BUSY_TIME);
+    let ripe = undecided.iter().filter(|(_, entry)| age(entry) >= ripe_age);
     let (mut ripe, mut choices) = (Vec::from_iter(ripe), Choices::default());
     if ripe.is_empty() {
         return Ok(choices);
@@ -91,4 +140,29 @@ pub(super) fn choose(
         choices.staying.extend((!placed.is_apart()).then_some(job));
     }
     Ok(choices)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_job_waits_for_the_end_of_a_file_but_not_for_that_of_a_stream() {
+        let (mut now, mut arrivals) = (Instant::now(), None);
+        let mut write = |plural: &str, count: u32, millis: u64| {
+            for _ in 0..count {
+                now += Duration::from_millis(millis);
+                let key = records::object_key(plural, "lab", "a");
+                arrivals = Some(Arrivals::after(arrivals, &key, now));
+            }
+            [now, now + QUIET].map(|at| arrivals.unwrap().ripe_age(at))
+        };
+        let [in_file, in_stream] = [BUSY_TIME, QUIET].map(|age| [age, Duration::ZERO]);
+        assert_eq!(write("jobs", 90, 100), in_file);
+        assert_eq!(write("configmaps", 20, 100), in_stream);
+        assert_eq!(write("jobs", 1, 2000), in_stream);
+        assert_eq!(write("services", 1, 100), in_file);
+        assert_eq!(write("jobs", 100, 100), in_stream);
+        assert_eq!(write("jobs", 1, 3000), in_file);
+    }
 }

@@ -35,12 +35,13 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::{choosing, dispatcher, jobs, sealed, stored};
+use super::choosing::{self, Arrivals};
+use super::{dispatcher, jobs, sealed, stored};
 use crate::store::restored::why_unverified;
 use crate::store::{CatalogStore, Writer};
 
 /// How long no object must have changed. Clients write the objects of one version one by one.
-const QUIET: Duration = Duration::from_millis(500);
+pub(super) const QUIET: Duration = Duration::from_millis(500);
 /// The longest time that a change waits for others.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 /// The number of objects of a namespace that its Jobs leave free for others.
@@ -58,8 +59,8 @@ struct Composer {
     seals: Arc<Seals>,
     store: Arc<CatalogStore>,
     federation: Federation,
-    /// When an object of each namespace with undecided Jobs has last changed.
-    changed_at: Mutex<BTreeMap<String, Instant>>,
+    /// By namespace.
+    arrivals: Mutex<BTreeMap<String, Arrivals>>,
     queue: Queue<String>,
 }
 
@@ -70,7 +71,7 @@ pub fn start(federation: &Federation, store: &Arc<CatalogStore>) {
         seals: Arc::clone(&federation.seals),
         store: Arc::clone(store),
         federation: federation.clone(),
-        changed_at: Mutex::default(),
+        arrivals: Mutex::default(),
         queue: Queue::default(),
     });
     controller::start(&federation.catalog, &composer);
@@ -152,13 +153,13 @@ impl Reconciler for Composer {
                     .entry
                     .as_ref()
                     .and_then(|entry| jobs::placed(key, entry));
-                let mut changed_at = self.changed_at.lock();
+                let mut arrivals = self.arrivals.lock();
+                let before = arrivals.get(&namespace).copied();
                 let is_written =
                     change.entry.is_some() && (note.is_none() || change.previous.is_none());
-                if note == Some(Placed::Undecided)
-                    || is_written && changed_at.contains_key(&namespace)
-                {
-                    changed_at.insert(namespace.clone(), Instant::now());
+                if note == Some(Placed::Undecided) || is_written && before.is_some() {
+                    let after = Arrivals::after(before, key, Instant::now());
+                    arrivals.insert(namespace.clone(), after);
                 }
                 self.enqueue(namespace, QUIET);
             }
@@ -175,9 +176,8 @@ impl Reconciler for Composer {
             again = self.sync(namespace).await?;
         }
         if again.is_none() {
-            self.changed_at
-                .lock()
-                .retain(|other, at| other != namespace || at.elapsed() < QUIET);
+            let (mut all, now) = (self.arrivals.lock(), Instant::now());
+            all.retain(|other, one| other != namespace || !one.are_over(now));
         }
         Ok(again.into())
     }
@@ -277,14 +277,9 @@ impl Composer {
         }
         mark_optional(catalog, &entries, &mut contents.objects);
         apart.retain(|(key, entry)| jobs::placed(key, entry) == Some(Placed::Undecided));
-        let last = self.changed_at.lock().get(namespace).copied();
-        let left = last.map_or(Duration::ZERO, |at| QUIET.saturating_sub(at.elapsed()));
-        let choices = choosing::choose(
-            &self.federation,
-            (namespace, &contents),
-            &apart,
-            left.is_zero(),
-        )?;
+        let arrivals = self.arrivals.lock().get(namespace).copied();
+        let left = arrivals.map_or(Duration::ZERO, |it| it.until_quiet(Instant::now()));
+        let choices = choosing::choose(&self.federation, (namespace, &contents), &apart, arrivals)?;
         // A Job that has changed meanwhile must not hold back the other objects.
         let noted = self.propose(namespace, &choices.notes).await;
         if noted.is_ok() {

@@ -22,7 +22,7 @@ use krake_node_catalog::records::ReportedState;
 use krake_node_federation::rpc::{Reply, Reserve};
 use krake_placement::trade::Terms;
 use krake_workload::jobs::JOB;
-use krake_workload::needs::{kind_of, needs_of};
+use krake_workload::needs::{Needs, kind_of, needs_of};
 use krake_workload::variant::without_ended;
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -279,12 +279,36 @@ impl Capacity {
     }
 
     /// What a workload takes of the operator's limit. The cluster does not know that limit, and
-    /// starts every pod of a Job for which it has a machine.
-    fn charged(&self, workload: &Workload, needs: Resources) -> Resources {
-        match workload.at_once.is_some() && self.limit != UNLIMITED {
-            true => needs.max(&needs_of(&workload.components).unwrap_or_default().resources),
-            false => needs,
+    /// starts every pod of a Job for which it has a machine. A Job that [`Self::width`] narrows takes
+    /// all that is left.
+    fn charged(&self, backend: &SiteBackend, workload: &Workload, needs: Resources) -> Resources {
+        if workload.at_once.is_none() || self.limit == UNLIMITED {
+            return needs;
         }
+        let whole = needs_of(&workload.components).unwrap_or_default();
+        let left = self.left_for(backend, workload.uid);
+        match self.width(&whole, &left) {
+            Some(_) => needs.max(&minimum(&whole.resources, &left)),
+            None => needs.max(&whole.resources),
+        }
+    }
+
+    fn left_for(&self, backend: &SiteBackend, uid: AppUid) -> Resources {
+        let room = self.room(backend, UNLIMITED);
+        backend.reservations.lock().left_of_limit(&room, &[uid])
+    }
+
+    /// The pods that a Job gets which is wider than the operator's limit.
+    fn width(&self, needs: &Needs, left: &Resources) -> Option<u64> {
+        let is_wide = !needs.resources.fits(&self.limit);
+        Some(needs.width_within(left).filter(|_| is_wide)?.max(1))
+    }
+
+    /// The same for an assignment.
+    pub(super) fn width_of(&self, backend: &SiteBackend, assignment: &Assignment) -> Option<u64> {
+        (self.limit != UNLIMITED).then_some(())?;
+        let needs = needs_of(&self.open_manifests(assignment)).ok()?;
+        self.width(&needs, &self.left_for(backend, assignment.uid))
     }
 
     /// Checks that a backend would take this generation of an application, if it had room.
@@ -334,7 +358,7 @@ impl Capacity {
         let components: Vec<Value> = serde_json::from_slice(&request.manifests)
             .map_err(|_| refused("the manifests cannot be read".to_owned()))?;
         let workload = Arc::new(self.candidate(app, request.uid, components, request.needs)?);
-        request.needs = self.charged(&workload, request.needs);
+        request.needs = self.charged(backend, &workload, request.needs);
         self.admit(backend, &workload, terms, request.generation)
             .await?;
         let silent = |reason| refused(format!("its cluster does not answer: {reason}"));
@@ -436,7 +460,10 @@ impl Capacity {
             return Ok(());
         };
         let needs = |assignment: &Assignment| {
-            let needs = needs_of(&self.open_manifests(assignment)).unwrap_or_default();
+            let mut needs = needs_of(&self.open_manifests(assignment)).unwrap_or_default();
+            if self.width(&needs, &self.limit).is_some() {
+                needs.take_turns(|_| false);
+            }
             needs.with_pods(
                 u64::from(observed.wanted).saturating_sub(observed.completed.len() as u64),
             )
@@ -519,7 +546,13 @@ impl Capacity {
                 Err(_) => BTreeSet::new(),
             };
             if self.limit != UNLIMITED {
-                *backend.own.lock() = self.own_shares(&backend.name);
+                let shares = self.own_shares(&backend.name);
+                // A Job that is wider than the limit gets what the others have freed.
+                let wide = shares.iter().filter(|(_, share)| !share.fits(&self.limit));
+                let wide =
+                    Vec::from_iter(wide.filter_map(|(uid, _)| self.context.ledger.app_of(uid)));
+                *backend.own.lock() = shares;
+                self.context.queue.extend(wide);
             }
             let healthy = read.is_ok();
             {

@@ -173,7 +173,7 @@ impl Capacity {
             return Ok(Fit::Full);
         }
         let Waiter { ticket, workload } = waiter;
-        let needs = self.charged(&workload, ticket.needs);
+        let needs = self.charged(backend, &workload, ticket.needs);
         let room = self.room_for(backend, &workload, needs);
         let deadline = now().plus_millis(CALL_MS);
         let mut promises = backend.reservations.lock();

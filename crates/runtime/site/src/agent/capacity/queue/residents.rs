@@ -131,7 +131,7 @@ impl Capacity {
         Waiter { ticket, workload }: &Waiter,
         usage: &Usage,
     ) -> Result<(Prospect, Vec<Arc<Workload>>), BackendError> {
-        let needs = self.charged(workload, ticket.needs);
+        let needs = self.charged(backend, workload, ticket.needs);
         if !needs.fits(&self.limit) {
             return Ok((Prospect::Never, Vec::new()));
         }

@@ -110,8 +110,16 @@ rules:
   - apiGroups: [extensions]
     resources: [daemonsets, deployments, ingresses, replicasets]
     verbs: [get, list, watch]
-  # The node uses this last right itself, but only on OpenShift, so `setup` does not require it.
-  # Without it, OpenShift refuses EndpointSlices that lead to a gateway's pod or to a cluster IP.
+  # The node uses the last rights itself, but only at some sites, so `setup` does not require them.
+  # With `snapshot_class`, standbys are refreshed from snapshots. Without these rights, each refresh
+  # pauses the pods.
+  - apiGroups: [snapshot.storage.k8s.io]
+    resources: [volumesnapshots]
+    verbs: [create, delete]
+  - apiGroups: [snapshot.storage.k8s.io]
+    resources: [volumesnapshotclasses]
+    verbs: [list]
+  # Without this right, OpenShift refuses EndpointSlices that lead to a gateway's pod or to a cluster IP.
   - apiGroups: [discovery.k8s.io]
     resources: [endpointslices/restricted]
     verbs: [create]

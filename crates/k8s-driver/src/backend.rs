@@ -568,6 +568,7 @@ impl Backend for KubernetesBackend {
     async fn problems(&self) -> Vec<String> {
         let inner = self.inner();
         [
+            Vec::from_iter(inner.snapshot_problem().await),
             self.roles_in_use(),
             inner.tolerated_uses(),
             inner.kinds_without_rights(),

@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 
 use crate::backend::client_of;
 use crate::cluster::{Cluster, call, write};
+use crate::movers::snapshots::{CLASS, Class};
 
 const ROLES: &str = include_str!("../../../examples/cluster-role.yaml");
 const GUARD: &str = include_str!("../../../examples/guard.yaml");
@@ -213,6 +214,25 @@ impl Installer {
         });
         let missing: Vec<_> = reviews.buffered(REVIEWS_AT_ONCE).try_collect().await?;
         Ok(missing.into_iter().flatten().collect())
+    }
+
+    /// The VolumeSnapshotClasses that standbys can use, beginning with those for the default storage
+    /// class. There are none if the cluster does not show them.
+    pub async fn snapshot_classes(&self) -> Vec<String> {
+        let all = async |(version, kind): (&str, &str)| {
+            let (resource, _) = self.cluster.resource(version, kind).await.ok()?;
+            let api = Api::<DynamicObject>::all_with(self.cluster.client.clone(), &resource);
+            let found = call(kind, api.list(&ListParams::default())).await.ok()?;
+            Some(Vec::from_iter(found.iter().map(|one| json!(one))))
+        };
+        let storage = all(("storage.k8s.io/v1", "StorageClass")).await;
+        let default = storage.iter().flatten().find(|one| {
+            one["metadata"]["annotations"]["storageclass.kubernetes.io/is-default-class"] == "true"
+        });
+        let classes = all(CLASS).await.into_iter().flatten();
+        let mut classes = Vec::from_iter(classes.filter_map(|one| Class::read(&one).ok()));
+        classes.sort_by_key(|class| default.is_none_or(|one| one["provisioner"] != class.driver));
+        classes.into_iter().map(|class| class.name).collect()
     }
 
     /// Whether the user's credentials come from another program.

@@ -10,6 +10,8 @@ pub(crate) mod policies;
 pub(crate) mod report;
 pub(crate) mod security;
 pub(crate) mod sidecar;
+pub(crate) mod snapshots;
+pub(crate) mod templates;
 #[cfg(test)]
 pub(crate) mod tests;
 pub(crate) mod volumes;
@@ -32,6 +34,9 @@ pub(crate) const RECEIVED: &str = "krake.dev/received";
 pub(crate) const CAPTURED: &str = "krake.dev/captured";
 /// The annotation of a received claim, with the time at which its transfer ended.
 pub(crate) const ARRIVED: &str = "krake.dev/arrived";
+/// The annotation of a mover with the digest of its container, and of an object that mounts claims
+/// with a [`templates::Built`].
+pub(crate) const BUILD: &str = "krake.dev/build";
 /// The page of the manual for operators.
 pub(crate) const MANUAL: &str = "docs/operate/transfers.md";
 

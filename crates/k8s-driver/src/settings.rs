@@ -85,6 +85,10 @@ pub struct Settings {
     /// The image of `krake-node` for the pods that copy volumes. By default that of the guard.
     #[serde(default)]
     pub mover_image: Option<String>,
+    /// The VolumeSnapshotClass with which the standby of an application with one volume is
+    /// refreshed. Without one, a refresh pauses the pods.
+    #[serde(default)]
+    pub snapshot_class: Option<String>,
 }
 
 const fn default_transfers() -> bool {
@@ -145,6 +149,11 @@ impl Settings {
             return Err(
                 "mover_image must be an image, such as registry.example.org/krake-node:0.6.0"
                     .to_owned(),
+            );
+        }
+        if (self.snapshot_class.iter()).any(|name| !name.split('.').all(is_dns_label)) {
+            return Err(
+                "snapshot_class must be a name from `kubectl get volumesnapshotclasses`".to_owned(),
             );
         }
         for (name, reference) in &self.images {
@@ -208,6 +217,7 @@ impl Settings {
                 is_refused: !self.transfers,
                 bytes_per_second: self.transfer_rate,
                 image: self.mover_image.clone(),
+                snapshot_class: self.snapshot_class.clone(),
             })
             .growing_to(self.grows_to.clone())
             .offering(self.images.clone()))

@@ -345,6 +345,11 @@ pub struct MigrationSpec {
     /// longer than this. The application's own restart comes on top. Default: no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_downtime: Option<String>,
+    /// Whether a move copies the volumes only after the application has stopped, so that it is down
+    /// for the whole copy. This is for volumes that two pods cannot mount, such as those with
+    /// `ReadWriteOncePod`. Their standby needs a site with snapshots. Default: `false`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub copy_after_stop: Option<bool>,
 }
 
 /// What happens to an application whose site is lost.

@@ -86,6 +86,9 @@ pub struct Transfer {
     /// Set if it copies nothing, because the application returns to these volumes at `to`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept: Option<Left>,
+    /// Whether no mover mounts the volumes at `from` while the application runs.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_cold: bool,
 }
 
 /// Says that volumes have lost the data which their standby has.

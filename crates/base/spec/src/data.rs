@@ -24,6 +24,8 @@ pub struct DataPolicy {
     pub migration: Option<DataMigration>,
     /// The application is not stopped while the last pass of a move would take longer.
     pub max_downtime: Option<Duration>,
+    /// Whether a move copies them only after the stop.
+    pub is_cold: bool,
     /// Their copy at a second site.
     pub standby: Option<Box<Standby>>,
 }
@@ -60,6 +62,7 @@ impl Check {
         let policy = DataPolicy {
             migration: migration.data,
             max_downtime: self.limit("spec.migration.maxDowntime", migration.max_downtime),
+            is_cold: migration.copy_after_stop == Some(true),
             standby: spec.standby.clone().map(|one| Box::new(self.standby(one))),
         };
         self.contradictions(spec, &policy);
@@ -90,6 +93,17 @@ impl Check {
             self.error(
                 "spec.migration.maxDowntime",
                 "has no effect with `migration.data: never`, or at several sites: leave it out",
+            );
+        }
+        if policy.is_cold && policy.max_downtime.is_some() {
+            self.error("spec.migration.maxDowntime", "cannot be kept with `migration.copyAfterStop`, because no pass before the stop predicts the downtime: leave one of them out");
+        }
+        if let Some(why) =
+            copying::mounted_once(&spec.source.manifests).filter(|_| follows && !policy.is_cold)
+        {
+            self.error(
+                "spec.migration.data",
+                format!("{why}. Set that, or leave this field out"),
             );
         }
         let fails_over = policy.standby.as_ref().and_then(|one| one.failover_after);

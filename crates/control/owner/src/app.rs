@@ -48,6 +48,8 @@ pub struct StoredApp {
     pub(crate) allows_empty_volumes: bool,
     /// Why its manifests rule out a copy of its volumes.
     pub(crate) uncopyable: Option<String>,
+    /// Why a move with data needs the consent of its user, which the spec lacks.
+    pub(crate) needs_consent: Option<String>,
     /// The ids of the losses of data that its user has confirmed.
     pub confirmed: Vec<String>,
     /// When it was created.
@@ -141,6 +143,8 @@ impl StoredApp {
                 .has_data
                 .then(|| copying::obstacle(&spec.source.manifests, []))
                 .flatten(),
+            needs_consent: copying::mounted_once(&spec.source.manifests)
+                .filter(|_| !resolved.0.data.is_cold),
             confirmed: Vec::new(),
             policy: resolved.0,
             needs: resolved.1,

@@ -80,8 +80,13 @@ impl Watch {
     fn problem(&self, app: &StoredApp, transfer: &Transfer) -> Option<Problem> {
         let needs_sender = !matches!(transfer.stage, Stage::Fencing | Stage::Promoting);
         let sites = [Some(&transfer.to), needs_sender.then_some(&transfer.from)];
+        // Older receivers complain when the sender of a snapshot leaves.
+        let sent = self.current(app, transfer, &transfer.from);
+        let is_refreshed = transfer.stage == Stage::Standby
+            && sent.is_some_and(|one| one.problem.is_none() && one.progress.passes > 0);
         let problems = sites.into_iter().flatten().filter_map(|at| {
-            let problem = self.current(app, transfer, at)?.problem.as_ref()?;
+            let problem = self.current(app, transfer, at)?.problem.as_ref();
+            let problem = problem.filter(|one| one.is_permanent || !is_refreshed)?;
             Some(Problem {
                 message: format!("{at}: {}", problem.message),
                 is_permanent: problem.is_permanent,
@@ -146,6 +151,7 @@ fn draft(app: &StoredApp, world: &dyn World, from: &Target, to: &Target) -> Tran
         alarm: None,
         succeeds: None,
         kept: None,
+        is_cold: app.policy.data.is_cold,
     }
 }
 

@@ -49,6 +49,9 @@ pub struct Workload {
     /// The capacity that its owner asks for, if that is less than all its pods need. Its Jobs then
     /// run in turn, and one that is larger than this needs capacity for only one pod.
     pub at_once: Option<krake_model::Resources>,
+    /// The most pods that its Job may have at once, because of the limit of the site's operator. A
+    /// Job that has more already keeps them.
+    pub width: Option<u64>,
 }
 
 impl Workload {
@@ -68,6 +71,7 @@ impl Workload {
             is_sealed: false,
             earlier_uses: Vec::new(),
             at_once: None,
+            width: None,
         }
     }
 }

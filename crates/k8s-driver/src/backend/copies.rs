@@ -160,6 +160,7 @@ impl Copies for KubernetesBackend {
         inner.look_for_refusals(uid).await;
         inner.look_at_runs(uid).await;
         inner.look_at_waiting_runs(uid).await;
+        inner.look_at_sidecars(uid).await;
         let of_operators = inner.data_of_operators(uid).await?;
         let (observed, finished) = {
             let mut known = inner.known.lock();

@@ -382,6 +382,7 @@ impl Inner {
             self.lacking(&known.ledger),
             known.failing_runs(),
             self.why_not_checked(&known.ledger),
+            self.why_no_sidecar(&known.ledger),
         ];
         observed.warnings.extend(warnings.into_iter().flatten());
         if observed.message.is_none() {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use k8s_openapi::ByteString;
 use krake_driver::{BackendError, Workload};
 use krake_workload::data::CLAIM;
+use krake_workload::pods::pods_of;
 use krake_workload::scalers::scalers_of;
 use krake_workload::{ignored, list};
 use kube::api::{Api, DynamicObject};
@@ -54,13 +55,10 @@ impl Inner {
         encode_texts(&object, &mut manifest);
         keep_ignored(api, &object, &mut manifest).await?;
         hold((workload, written), api, &object, &mut manifest).await?;
+        narrow(workload, api, &object, &mut manifest).await?;
         number_pods(&mut manifest, workload.exclusive);
-        if let Some(changed) = self
-            .with_sidecar(workload, &manifest, api, namespace)
-            .await?
-        {
-            manifest = changed;
-        }
+        self.fit_for_movers(workload, &mut manifest, api, namespace)
+            .await?;
         if object.kind == CLAIM {
             let live = call(&object.to_string(), api.get_opt(&object.name)).await?;
             keep_received(&mut manifest, &json!(live));
@@ -75,6 +73,24 @@ impl Inner {
         self.divert(&object, namespace, &mut manifest);
         Ok(manifest)
     }
+}
+
+/// Lowers the parallelism of a Job to [`Workload::width`], but never below the one that it has.
+async fn narrow(
+    workload: &Workload,
+    api: &Api<DynamicObject>,
+    object: &ObjectRef,
+    manifest: &mut Value,
+) -> Result<(), BackendError> {
+    let pods = pods_of(manifest).ok().flatten();
+    let count = pods.filter(|pods| pods.in_turn && object.kind == "Job");
+    let count = count.map_or(0, |pods| pods.count);
+    if let Some(width) = workload.width.filter(|width| *width < count) {
+        let live = json!(call(&object.to_string(), api.get_opt(&object.name)).await?);
+        let present = live["spec"]["parallelism"].as_u64().unwrap_or(0);
+        manifest["spec"]["parallelism"] = width.max(present).min(count).into();
+    }
+    Ok(())
 }
 
 /// Moves a Secret's `stringData` into `data`, as the cluster does. If the cluster did it, a later

@@ -7,6 +7,7 @@ mod receiver;
 mod round;
 mod sender;
 mod sidecars;
+mod snapshots;
 mod stuck;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,6 +26,7 @@ use self::round::Round;
 use super::{Inner, KubernetesBackend};
 use crate::cluster::{call, call_unless};
 use crate::movers::pods::{mover_name, side_of};
+use crate::movers::snapshots::Refreshes;
 use crate::movers::{Note, busy, is_deleted, name_of, refused};
 
 /// The `apiVersion` and the name of a kind.
@@ -41,6 +43,7 @@ pub(crate) struct TransferPolicy {
     /// For all movers together.
     pub(crate) bytes_per_second: Option<u64>,
     pub(crate) image: Option<String>,
+    pub(crate) snapshot_class: Option<String>,
 }
 
 /// What the driver remembers of transfers. It can do without all of it after a restart.
@@ -49,6 +52,9 @@ pub(super) struct Moving {
     pub(super) policy: TransferPolicy,
     active: BTreeMap<String, Active>,
     means: Option<image::Means>,
+    snapshots: Option<snapshots::Means>,
+    /// An image of movers that cannot read snapshots.
+    old_image: Option<String>,
 }
 
 /// A transfer that has not ended here.
@@ -69,6 +75,10 @@ struct Active {
     opened: Option<(Instant, BTreeMap<String, SocketAddr>)>,
     /// When its application was last applied again to get sidecars.
     reapplied_at: Option<Instant>,
+    /// Whether the refreshes of a standby pause its pods, once its sender knows that.
+    pauses: Option<bool>,
+    refreshes: Refreshes,
+    may_have_snapshots: bool,
 }
 
 impl Moving {
@@ -84,6 +94,9 @@ impl Moving {
             promoted_to: None,
             opened: None,
             reapplied_at: None,
+            pauses: None,
+            refreshes: Refreshes::default(),
+            may_have_snapshots: true,
         });
         active.note.epoch = active.note.epoch.max(note.epoch);
         active
@@ -116,6 +129,12 @@ impl Moving {
             (one.note.uid, one.side) == (uid, Some(Side::Sends))
                 && one.stage.is_some_and(|stage| stage != Stage::Standby)
         })
+    }
+
+    /// Whether the standby of an application needs the sidecar.
+    fn pauses(&self, uid: AppUid) -> Option<bool> {
+        let own = self.active.values().filter(|one| one.note.uid == uid);
+        own.filter_map(|one| one.pauses).max()
     }
 
     /// Each mover's share of the operator's limit.
@@ -237,7 +256,7 @@ impl Transfers for KubernetesBackend {
         if inner.moving.lock().policy.is_refused {
             Round::read(inner, order, &place)
                 .await?
-                .remove_movers(|_| true)
+                .stop_sending()
                 .await?;
             return Err(refused(image::switched_off()));
         }
@@ -288,7 +307,7 @@ mod tests {
             backend(TransferPolicy {
                 is_refused,
                 image,
-                bytes_per_second: None,
+                ..TransferPolicy::default()
             })
             .await
             .refusal()

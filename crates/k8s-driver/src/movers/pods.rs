@@ -11,17 +11,22 @@ use krake_workload::pods::spec_in;
 use krake_workload::{digest, list, title};
 use serde_json::{Value, json};
 
-use super::security::Confinement;
+use super::security::{Access, Confinement};
 use super::volumes::together;
-use super::{MOVER_LABEL, TRANSFER, name_of, placement, refused, transfer_of};
+use super::{BUILD, MOVER_LABEL, TRANSFER, is_deleted, name_of, placement, refused, transfer_of};
 use crate::trouble;
 
-/// The annotation with the digest of a mover's container.
-const BUILD: &str = "krake.dev/build";
-/// What root needs to read all files.
-const TO_READ: &[&str] = &["DAC_OVERRIDE", "FOWNER"];
-/// What root needs to create files as they were. The level `baseline` allows all of these.
-const TO_WRITE: &[&str] = &["CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID"];
+/// What root needs to read all files, or to become the application's user if the storage refuses it.
+const TO_READ: &[&str] = &["DAC_OVERRIDE", "FOWNER", "SETGID", "SETUID"];
+/// The same to create files as they were. The level `baseline` allows all of these.
+const TO_WRITE: &[&str] = &[
+    "CHOWN",
+    "DAC_OVERRIDE",
+    "FOWNER",
+    "FSETID",
+    "SETGID",
+    "SETUID",
+];
 
 const fn verb(side: Side) -> &'static str {
     match side {
@@ -88,6 +93,9 @@ pub(crate) struct Mover<'a> {
     /// The pod whose machine it needs.
     pub(crate) neighbour: Option<&'a Value>,
     pub(crate) confinement: Confinement,
+    pub(crate) access: Access,
+    /// The claim that it mounts in place of the part's only one.
+    pub(crate) clone: Option<&'a str>,
 }
 
 /// The claims of a part.
@@ -100,40 +108,53 @@ pub(crate) fn claims_in<'a>(order: &'a TransferOrder, part: &str) -> BTreeSet<&'
     own.map(|(name, _)| &**name).collect()
 }
 
+/// The manifest whose pods a mover stands for, preferably one that keeps running. For a claim that no
+/// pod mounts, any other manifest with pods has to name the user.
+pub(crate) fn manifest_of<'a>(order: &'a TransferOrder, part: &str) -> &'a Value {
+    let claims = claims_in(order, part);
+    let all = order.workload.components.iter();
+    let best = all.filter(|one| spec_in(one).is_some()).min_by_key(|one| {
+        (
+            together(one, &claims).is_empty(),
+            one["apiVersion"] != "apps/v1",
+        )
+    });
+    best.unwrap_or(&Value::Null)
+}
+
 impl Mover<'_> {
-    /// The manifest whose pods it stands for, preferably one that keeps running. For a claim that
-    /// no pod mounts, any other manifest with pods has to name the user.
-    fn manifest(&self) -> &Value {
-        let claims = claims_in(self.order, self.part);
-        let all = self.order.workload.components.iter();
-        let best = all.filter(|one| spec_in(one).is_some()).min_by_key(|one| {
-            (
-                together(one, &claims).is_empty(),
-                one["apiVersion"] != "apps/v1",
-            )
-        });
-        best.unwrap_or(&Value::Null)
+    /// Whether it could be the first to mount a claim, read-only, while a pod is replaced. With some
+    /// drivers, the next pod would then get a read-only volume too.
+    pub(crate) fn has_to_wait(&self) -> bool {
+        self.access.is_read_only && self.neighbour.is_some_and(is_deleted)
     }
 
     pub(crate) fn render(&self, image: &str) -> Result<Value, BackendError> {
-        let (id, side, manifest) = (&self.order.transfer.id, self.order.side, self.manifest());
+        let (id, side) = (&self.order.transfer.id, self.order.side);
+        let manifest = manifest_of(self.order, self.part);
         let receives = side == Side::Receives;
         let template =
             spec_in(manifest).and_then(|(at, _)| manifest.pointer(at.strip_suffix("/spec")?));
         let template = template.unwrap_or(&Value::Null);
         let capabilities = if receives { TO_WRITE } else { TO_READ };
-        let Some(context) = self.confinement.context(manifest, capabilities) else {
+        let Some(mut context) = self.confinement.context(manifest, capabilities) else {
             return Err(refused(format!(
                 "this site runs no pod as root, so it copies claim `{}` as the application's user; set `securityContext.runAsUser` in the pods that mount it",
                 self.part
             )));
         };
+        if let Some(label) = &self.access.label {
+            context["seLinuxOptions"] = label.clone();
+        }
         let mut volumes = vec![json!({"name": "scratch", "emptyDir": {}})];
         let mut mounts = vec![json!({"name": "scratch", "mountPath": SCRATCH})];
         for (number, claim) in claims_in(self.order, self.part).into_iter().enumerate() {
             let name = format!("volume-{number}");
-            // The kubelet changes neither groups nor SELinux labels in a read-only claim.
-            volumes.push(json!({"name": name, "persistentVolumeClaim": {"claimName": claim, "readOnly": !receives}}));
+            let mut source = json!({"claimName": self.clone.unwrap_or(claim)});
+            if self.access.is_read_only {
+                source["readOnly"] = true.into();
+            }
+            volumes.push(json!({"name": name, "persistentVolumeClaim": source}));
             mounts.push(json!({"name": name, "mountPath": format!("{VOLUMES}/{claim}"), "readOnly": !receives}));
         }
         let labels = json!({TRANSFER: id, MOVER_LABEL: digest(&title(manifest).into())});
@@ -181,13 +202,17 @@ impl Mover<'_> {
             None => differs(MOVER_LABEL),
         };
         let stage = self.order.transfer.stage;
+        let is_lasting = stage == Stage::Standby && !self.access.is_guessed;
         // The kubelet restarts a container at once only the first time.
         let restarts = pod["status"]["containerStatuses"][0]["restartCount"].as_u64();
         let backs_off = !is_running(pod) && restarts > Some(0);
+        let claims = claims_in(self.order, self.part).into_iter();
+        let claims = BTreeSet::from_iter(claims.map(|claim| self.clone.unwrap_or(claim)));
         has_ended(pod)
             || is_misplaced
-            || BTreeSet::from_iter(mounted_by(&pod["spec"])) != claims_in(self.order, self.part)
-            || (differs(BUILD) && (stage == Stage::Standby || !is_running(pod)))
+            || BTreeSet::from_iter(mounted_by(&pod["spec"])) != claims
+            || (self.has_to_wait() && !is_running(pod))
+            || (differs(BUILD) && (is_lasting || !is_running(pod)))
             || (backs_off && matches!(stage, Stage::Stopping | Stage::Final | Stage::Promoting))
     }
 }

@@ -11,6 +11,7 @@ pub(crate) type Answer = Result<Option<Status>, BackendError>;
 pub(crate) const fn task(transfer: &Transfer, is_mounted: bool) -> Task {
     match transfer.stage {
         Stage::Standby | Stage::Fencing => Task::Refresh,
+        Stage::Precopy if transfer.is_cold => Task::Wait,
         Stage::Precopy => Task::Precopy,
         Stage::Final if !is_mounted => Task::Final(transfer.stops),
         Stage::Stopping | Stage::Final | Stage::Promoting | Stage::Committed => Task::Wait,

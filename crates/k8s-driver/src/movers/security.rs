@@ -1,5 +1,6 @@
 //! The users and capabilities of movers and sidecars.
 
+use krake_mover::control::User;
 use krake_workload::list;
 use krake_workload::pods::spec_in;
 use serde_json::{Value, json};
@@ -10,6 +11,9 @@ use crate::ledger::POD_SECURITY_LABEL;
 
 /// OpenShift's annotation of a namespace with the users of its pods, as `FIRST/COUNT`.
 const UID_RANGE: &str = "openshift.io/sa.scc.uid-range";
+
+/// OpenShift's annotation of a pod with the constraints that have admitted it.
+const CONSTRAINTS: &str = "openshift.io/scc";
 
 /// What a namespace lets pods be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,7 +26,76 @@ pub(crate) enum Confinement {
     Range(u64),
 }
 
+/// A field in the security context of the container that writes the volumes of an object's pods.
+fn setting<'a>(object: &'a Value, key: &str) -> Option<&'a Value> {
+    let (_, spec) = spec_in(object)?;
+    let writers = writers(spec, list(&object["spec"], "volumeClaimTemplates"));
+    let container = writers.first().copied().unwrap_or(&spec["containers"][0]);
+    let both = [container, spec].map(|one| &one["securityContext"][key]);
+    both.into_iter().find(|value| !value.is_null())
+}
+
+/// The user of a manifest's pods, unless that is root or only their image knows it.
+pub(crate) fn user_of(manifest: &Value) -> Option<User> {
+    let number = |value: &Value| u32::try_from(value.as_u64()?).ok();
+    let own = ["runAsGroup", "fsGroup"].map(|key| setting(manifest, key));
+    let others = setting(manifest, "supplementalGroups").and_then(Value::as_array);
+    let groups = own
+        .into_iter()
+        .flatten()
+        .chain(others.into_iter().flatten());
+    Some(User {
+        id: number(setting(manifest, "runAsUser")?).filter(|id| *id != 0)?,
+        groups: groups.filter_map(number).collect(),
+    })
+}
+
+/// How a mover mounts its claims.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Access {
+    /// Whether it asks the storage for a read-only volume. Some drivers then refuse a second mount,
+    /// so that is only done if the kubelet could otherwise change the labels or groups of the files.
+    pub(crate) is_read_only: bool,
+    /// The SELinux options of the pods that use the claims.
+    pub(crate) label: Option<Value>,
+    /// Whether there is no such pod now. That is no reason to replace a sender that works.
+    pub(crate) is_guessed: bool,
+}
+
 impl Confinement {
+    /// The access of a sender. `users` are the pods that mount the claims and their controllers, and
+    /// `next` is the manifest of the next pod, with its level.
+    pub(crate) fn access(self, users: &[&Value], next: &Value) -> Access {
+        if let Self::Range(first) = self {
+            // The project has one level. A sender's constraints give it the first group.
+            let differs = |one: &&Value| match setting(one, "fsGroup") {
+                Some(group) => *group != first,
+                None => one["metadata"]["annotations"][CONSTRAINTS].is_string(),
+            };
+            let is_guessed = users.iter().all(|one| one["apiVersion"] == "apps/v1");
+            let is_read_only = is_guessed || users.iter().any(differs);
+            return Access {
+                is_read_only,
+                label: None,
+                is_guessed,
+            };
+        }
+        let label_of = |one: &Value| {
+            setting(one, "seLinuxOptions")
+                .filter(|it| it["level"].is_string())
+                .cloned()
+        };
+        let label = label_of(users.first().copied().unwrap_or(next));
+        let is_read_only = users
+            .iter()
+            .any(|one| label.is_none() || label_of(one) != label);
+        Access {
+            is_read_only,
+            label: label.filter(|_| !is_read_only),
+            is_guessed: users.is_empty(),
+        }
+    }
+
     /// The operator may have given a namespace another level than the site's.
     pub(crate) fn of(namespace: &Value, site: PodSecurity) -> Self {
         let range = namespace["metadata"]["annotations"][UID_RANGE].as_str();
@@ -38,13 +111,7 @@ impl Confinement {
     /// The security context of a container that works on the files or processes of a manifest's
     /// pods. It gets `capabilities` if it is root. `None` if only their image knows the user.
     pub(crate) fn context(self, manifest: &Value, capabilities: &[&str]) -> Option<Value> {
-        let spec = spec_in(manifest).map_or(&Value::Null, |(_, spec)| spec);
-        let writers = writers(spec, list(&manifest["spec"], "volumeClaimTemplates"));
-        let container = writers.first().copied().unwrap_or(&spec["containers"][0]);
-        let own = |key: &str| {
-            let both = [container, spec].map(|one| &one["securityContext"][key]);
-            both.into_iter().find(|value| !value.is_null())
-        };
+        let own = |key: &str| setting(manifest, key);
         let mut context = json!({"allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true,
             "runAsNonRoot": self != Self::Baseline, "capabilities": {"drop": ["ALL"]},
             "seccompProfile": {"type": "RuntimeDefault"}});

@@ -7,11 +7,23 @@ use krake_workload::pods::spec_in;
 use serde_json::{Value, json};
 
 use super::security::Confinement;
+use super::templates::Built;
 use super::volumes::writers;
+use crate::trouble;
 
 const NAME: &str = "krake-pause";
 /// The annotation of a pod that tells clients which container to show.
 pub(crate) const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
+
+const CRASH_LOOP: &str = "CrashLoopBackOff";
+/// For so many seconds, a new pod may have trouble that passes.
+const START_SECONDS: i64 = 45;
+/// After so many seconds, a pod that is not ready has failed its trial.
+const TRIAL_SECONDS: i64 = 600;
+/// After so many seconds, a pod that is ready has proven that it works.
+const PROOF_SECONDS: i64 = 20;
+/// A container cannot start if it has ended so often, and the last time within so many seconds.
+const CRASHES: (u64, i64) = (3, 10);
 
 /// Whether the pods of a manifest get the sidecar. It would keep a Job from completing, and it
 /// must neither see a machine's processes nor take a machine's port.
@@ -53,6 +65,7 @@ fn command(token: &str) -> Value {
 
 /// Whether an apply should add, change or remove the sidecar of `live`. A Pod cannot change.
 pub(crate) fn is_outdated(manifest: &Value, token: Option<&str>, live: &Value) -> bool {
+    let token = token.filter(|_| Built::of(live).failure.is_none());
     manifest["kind"] != "Pod"
         && is_for(manifest)
         && of(live).map(|one| &one["command"]) != token.map(command).as_ref()
@@ -107,4 +120,84 @@ pub(crate) fn added(manifest: &Value, sidecar: Value) -> Option<Value> {
         .entry(DEFAULT_CONTAINER)
         .or_insert(first);
     Some(manifest)
+}
+
+/// What the pods of an object show about their sidecar.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Works,
+    Open,
+    /// With the reason.
+    Fails(String),
+}
+
+fn time_of(value: &Value) -> Option<i64> {
+    Some(value.as_str()?.parse::<jiff::Timestamp>().ok()?.as_second())
+}
+
+/// Why a container cannot start.
+fn failure_of(container: &Value) -> Option<String> {
+    let reason = container["state"]["waiting"]["reason"].as_str()?;
+    let last = &container["lastState"]["terminated"];
+    let lasted = time_of(&last["finishedAt"]).zip(time_of(&last["startedAt"]).filter(|at| *at > 0));
+    let is_hopeless = container["restartCount"].as_u64() >= Some(CRASHES.0)
+        && lasted.is_none_or(|(end, start)| end - start < CRASHES.1);
+    let why = trouble::of_pod(&json!({"containerStatuses": [container]}))?.message;
+    (reason != CRASH_LOOP || is_hopeless).then_some(why)
+}
+
+/// Judges the sidecar. `is_trial`: the pods have worked without it, so it is blamed if they fail.
+pub(crate) fn judge(pods: &[Value], is_trial: bool, now: jiff::Timestamp) -> Verdict {
+    let is_older =
+        |time: &Value, seconds| time_of(time).is_some_and(|at| now.as_second() - at >= seconds);
+    let condition = |pod: &Value, kind: &str| {
+        let mut all = list(&pod["status"], "conditions").iter();
+        all.find(|one| one["type"] == kind)
+            .cloned()
+            .unwrap_or_default()
+    };
+    let has_been = |pod: &Value, status: &str, seconds| {
+        let ready = condition(pod, "Ready");
+        ready["status"] == status && is_older(&ready["lastTransitionTime"], seconds)
+    };
+    let why_not = |pod: &Value| {
+        let containers = list(&pod["status"], "containerStatuses").iter();
+        let (own, others): (Vec<_>, Vec<_>) = containers.partition(|one| one["name"] == NAME);
+        let other = others
+            .into_iter()
+            .find_map(|one| Some((one, failure_of(one)?)));
+        let scheduled = condition(pod, "PodScheduled");
+        match other {
+            Some((one, why)) if one["restartCount"] != 0 && is_trial => {
+                Some(format!("the pod has failed with it: {why}"))
+            }
+            // Without its own image, the application would not run either.
+            Some(_) => None,
+            None if is_trial && scheduled["reason"] == "Unschedulable" => {
+                Some("the pod fits no Kubernetes node with it".to_owned())
+            }
+            None if is_trial && has_been(pod, "False", TRIAL_SECONDS) => {
+                Some("the pod has not become ready with it".to_owned())
+            }
+            None => {
+                let own = own.first()?;
+                // The pod is ready for a moment between two crashes.
+                let lasts = own["state"]["waiting"]["reason"] == CRASH_LOOP
+                    || has_been(pod, "False", START_SECONDS);
+                Some(format!(
+                    "it cannot start: {}",
+                    failure_of(own).filter(|_| lasts)?
+                ))
+            }
+        }
+    };
+    let having = || pods.iter().filter(|pod| of(pod).is_some());
+    let mut old =
+        having().filter(|pod| is_older(&pod["metadata"]["creationTimestamp"], START_SECONDS));
+    let has_lasted = |pod| has_been(pod, "True", PROOF_SECONDS);
+    match old.find_map(why_not) {
+        Some(why) => Verdict::Fails(why),
+        None if having().next().is_some() && having().all(has_lasted) => Verdict::Works,
+        None => Verdict::Open,
+    }
 }

@@ -46,19 +46,23 @@ fn has_mode(claim: &Value, mode: &str) -> bool {
 
 /// Whether pods on several machines can mount a claim.
 fn is_shared(claim: &Value) -> bool {
-    has_mode(claim, "ReadWriteMany") || !has_mode(claim, "ReadWriteOnce")
+    has_mode(claim, "ReadWriteMany") || !has_mode(claim, "ReadWriteOnce") && !is_exclusive(claim)
 }
 
-/// Refuses a claim that a mover cannot mount beside the application.
+/// Whether only one pod can mount a claim.
+pub(crate) fn is_exclusive(claim: &Value) -> bool {
+    has_mode(claim, "ReadWriteOncePod")
+}
+
+/// Refuses a claim that has no files.
 pub(crate) fn check_mountable(claim: &Value) -> Result<(), BackendError> {
-    let why = if claim["spec"]["volumeMode"] == "Block" {
-        "is a block volume, and Krake copies only file systems"
-    } else if has_mode(claim, "ReadWriteOncePod") {
-        "is ReadWriteOncePod, so Krake can neither check nor copy it while the application runs; use ReadWriteOnce"
-    } else {
-        return Ok(());
-    };
-    Err(refused(format!("claim `{}` {why}", name_of(claim))))
+    match claim["spec"]["volumeMode"] == "Block" {
+        true => Err(refused(format!(
+            "claim `{}` is a block volume, and Krake copies only file systems",
+            name_of(claim)
+        ))),
+        false => Ok(()),
+    }
 }
 
 /// The refusal of a claim that an operator has created.

@@ -64,6 +64,32 @@ pub struct Order {
     /// For a sender: the alarm that the owner has stored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub alarm: Option<Alarm>,
+    /// For a sender whose volume is the clone of a snapshot: that has every write before this time.
+    /// It captures the clone once. An older mover does nothing, because `followers` is `None`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub snapshot: Option<Timestamp>,
+    /// For the sender of a precopy: no pod can be paused, so only the last pass is a capture.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub skips_captures: bool,
+    /// The user of the application. A mover becomes it if the storage refuses root.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub user: Option<User>,
+}
+
+impl Order {
+    /// Whether another sender leads the one that gets it.
+    pub(crate) const fn is_for_follower(&self) -> bool {
+        self.refresh.is_some() && self.followers.is_none() && self.snapshot.is_none()
+    }
+}
+
+/// The user of a pod.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct User {
+    /// Its number.
+    pub id: u32,
+    /// Its groups, beginning with the primary one.
+    pub groups: Vec<u32>,
 }
 
 /// The task of a mover.
@@ -108,6 +134,9 @@ pub struct Status {
     /// Whether it would notice that. Movers up to version 0.6 do not.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub guards: bool,
+    /// The [`Order::snapshot`] that it follows. Movers up to version 0.6 know none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub snapshot: Option<Timestamp>,
 }
 
 /// The instants to which a receiver can bring a volume.

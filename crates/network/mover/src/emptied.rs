@@ -121,6 +121,7 @@ fn subdirectory(path: &Bytes) -> Option<Bytes> {
 
 /// When a file was created. `None`: the file system does not tell, or the file is gone.
 fn birth(tree: &Tree, path: &[u8]) -> Option<Timestamp> {
+    (!tree.is_recreated).then_some(())?;
     let path = Vec::from_iter(
         path.iter()
             .map(|byte| if *byte == SEPARATOR { b'/' } else { *byte }),
@@ -134,6 +135,12 @@ fn birth(tree: &Tree, path: &[u8]) -> Option<Timestamp> {
     .ok()?;
     let is_known = found.stx_mask & StatxFlags::BTIME.bits() != 0 && found.stx_btime.tv_sec > 0;
     is_known.then(|| time(found.stx_btime.tv_sec, found.stx_btime.tv_nsec))
+}
+
+/// Whether the root of a volume was created after a time.
+pub(crate) fn is_newer(tree: &Tree, at: Timestamp) -> bool {
+    let mut roots = tree.volumes.iter();
+    roots.any(|name| birth(tree, name.as_bytes()) >= Some(at))
 }
 
 /// The evidence for each volume. Files that were created up to `known` existed at the capture.
@@ -265,7 +272,9 @@ impl Guard {
         let has_restarted = |state: &State| {
             let starts = state.order.as_ref().and_then(|order| order.starts.as_ref());
             let is_down = state.sidecar_lost.is_some() || starts.is_some_and(BTreeSet::is_empty);
-            !self.has_captured || is_down && !is_last_pass || restart(state, captured_at).is_some()
+            // Each snapshot gets a new sender.
+            let is_new = !self.has_captured && order.snapshot.is_none();
+            is_new || is_down && !is_last_pass || restart(state, captured_at).is_some()
         };
         let is_unusual = suspects.iter().any(|(name, one)| {
             !one.is_rewritten(Some(known), shared.lock().rewritten.contains(name))

@@ -13,6 +13,8 @@ use rustix::fs::{self, AtFlags, FileType, Mode, OFlags, Stat, Timespec, Timestam
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
+use crate::owners::Owners;
+
 /// The directory at the root of a standby's volume with its state and journal.
 pub(crate) const RECORDS: &str = ".krake-standby";
 const ACL: &[u8] = b"system.posix_acl_access";
@@ -35,6 +37,11 @@ pub(crate) struct Tree {
     pub directory: File,
     /// Their names, in order.
     pub volumes: Vec<String>,
+    /// The owners with which a scan sees the files.
+    pub owners: Owners,
+    /// Whether the storage has created all files again for a clone, so that their times of creation
+    /// say nothing.
+    pub is_recreated: bool,
 }
 
 impl Tree {
@@ -49,6 +56,8 @@ impl Tree {
                 path: path.to_owned(),
                 directory,
                 volumes,
+                owners: Owners::default(),
+                is_recreated: false,
             })
         };
         read().with_context(|| format!("cannot list the volumes in {}", path.display()))

@@ -60,7 +60,7 @@ pub(crate) fn run(sender: Sender) {
         misses: 0,
     };
     while let Some((order, epoch)) = shared.next() {
-        if order.refresh.is_some() && order.followers.is_none() {
+        if order.is_for_follower() {
             if let Some(mut link) = shared.accept(epoch) {
                 let _ = follow(&mut leader.sender, &mut link);
                 shared.lock().is_ready = false;
@@ -191,7 +191,12 @@ impl Leader {
                 rest = Duration::ZERO;
             }
         }
-        if let (Task::Refresh | Task::Precopy, Some(refresh)) = (order.task, order.refresh) {
+        if order.snapshot.is_some() && order.snapshot == committed {
+            let mut state = self.shared.lock();
+            (state.is_ready, state.problem, state.missed) = (true, None, None);
+        } else if let (Task::Refresh | Task::Precopy, Some(refresh)) = (order.task, order.refresh)
+            && !order.skips_captures
+        {
             let lacks_capture = parts.iter().any(|part| part.holdings.committed.is_none());
             rest = rest.min(self.time_to_capture(refresh, lacks_capture));
             if rest.is_zero() {
@@ -317,6 +322,7 @@ impl Leader {
             }
             // Each file was the same at one time before `at` and at one time after it.
             quiet = Some(at).filter(|_| !parts.iter().any(|part| part.is_changed));
+            quiet = order.snapshot.or(quiet);
             futile = parts.into_iter().find_map(|part| part.obstacle);
             if quiet.is_some() || began.elapsed() > before / 2 {
                 break;

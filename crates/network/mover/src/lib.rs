@@ -4,7 +4,7 @@
 //! streams the changes over a `link`. The `receiver` checks them, and `apply` writes them. The
 //! changes to a standby first go to the journal of their `volume`. The `leader` decides when the
 //! senders make a pass, and when the sidecars [`pause`] the application. No capture of an `emptied`
-//! volume replaces a standby.
+//! volume replaces a standby. A receiver that is not root gets files with other `owners`.
 
 mod apply;
 mod change;
@@ -14,6 +14,7 @@ mod files;
 mod index;
 mod leader;
 mod link;
+mod owners;
 pub mod pause;
 mod problem;
 mod processes;

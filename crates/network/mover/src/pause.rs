@@ -95,7 +95,8 @@ impl Drop for Sidecar {
 
 fn hold(processes: &Processes, mut stream: &TcpStream, limit: Duration) -> Result<()> {
     let deadline = Instant::now() + limit;
-    let stopped = processes.stop(deadline)?.ok_or_else(|| too_long(limit))?;
+    let stopped = processes.stop(deadline, &processes.proxies(stream)?)?;
+    let stopped = stopped.ok_or_else(|| too_long(limit))?;
     write_line(stream, &Ok::<(), String>(()))?;
     // One read ends the pause, so a line that trickles in cannot prolong it.
     let timed = stream.set_read_timeout(Some(deadline.saturating_duration_since(Instant::now())));

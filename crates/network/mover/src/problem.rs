@@ -17,14 +17,19 @@ pub(crate) fn permanent(message: String) -> anyhow::Error {
     .into()
 }
 
-/// Judges an error by its number. Errors of the network must arrive here as plain text.
-pub(crate) fn of(error: &anyhow::Error) -> Problem {
+/// The number of an error of the system.
+pub(crate) fn number(error: &anyhow::Error) -> Option<Errno> {
     let cause = error.root_cause();
     let of_io = || Errno::from_io_error(cause.downcast_ref()?);
-    let remedy = match cause.downcast_ref().copied().or_else(of_io) {
+    cause.downcast_ref().copied().or_else(of_io)
+}
+
+/// Judges an error by its number. Errors of the network must arrive here as plain text.
+pub(crate) fn of(error: &anyhow::Error) -> Problem {
+    let remedy = match number(error) {
         Some(Errno::NOSPC | Errno::DQUOT) => "; request more storage, or delete files",
         Some(Errno::ACCESS | Errno::PERM) => {
-            "; give the file to the user of the application's pod, or ask the operator to allow pods that run as root"
+            "; set `securityContext.runAsUser` in the pods that mount the volume, and let that user read and write all of its files"
         }
         Some(
             Errno::ROFS
@@ -39,7 +44,7 @@ pub(crate) fn of(error: &anyhow::Error) -> Problem {
         Some(Errno::IO) => "; ask the operator to check the storage",
         _ => "",
     };
-    let judged = cause.downcast_ref::<Judged>();
+    let judged = error.root_cause().downcast_ref::<Judged>();
     Problem {
         message: format!("{error:#}{remedy}"),
         is_permanent: judged.map_or(!remedy.is_empty(), |judged| judged.0.is_permanent),

@@ -1,7 +1,8 @@
 //! Stops and continues the processes of a pod.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::net::TcpStream;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
@@ -16,6 +17,9 @@ const MACHINE_NAMESPACE: &str = "pid:[4026531836]";
 const POLL_TIME: Duration = Duration::from_millis(2);
 /// How long the first attempt to stop all processes lasts. Each further one lasts twice as long.
 const FIRST_ATTEMPT: Duration = Duration::from_millis(500);
+
+/// The proxies of Istio and Linkerd. They write no volume, and run as a user of their own.
+const MESH_PROXIES: [&str; 3] = ["envoy", "linkerd2-proxy", "pilot-agent"];
 
 /// The threads by process and id. A stopped one has the number of its context switches.
 pub(crate) type Threads = BTreeMap<(u32, u32), Option<u64>>;
@@ -84,11 +88,30 @@ impl Processes {
         self.resume();
     }
 
-    fn threads(&self) -> Result<Threads> {
+    /// The proxies of the pod, which have to keep running: those of a service mesh, and any that
+    /// carries this connection.
+    pub(crate) fn proxies(&self, stream: &TcpStream) -> Result<Vec<u32>> {
+        let Scope::Pod(_) = self.scope else {
+            return Ok(Vec::new());
+        };
+        let socket = far_end(stream);
+        let is_proxy = |process: &u32| {
+            let name = std::fs::read_to_string(format!("/proc/{process}/comm")).unwrap_or_default();
+            let holds = |socket: &PathBuf| {
+                let open = std::fs::read_dir(format!("/proc/{process}/fd")).into_iter();
+                let mut open = open.flatten().flatten();
+                open.any(|file| file.path().read_link().is_ok_and(|link| link == *socket))
+            };
+            MESH_PROXIES.contains(&name.trim_end()) || socket.as_ref().is_some_and(holds)
+        };
+        Ok(numbers("/proc")?.into_iter().filter(is_proxy).collect())
+    }
+
+    fn threads(&self, proxies: &[u32]) -> Result<Threads> {
         let processes = match &self.scope {
             Scope::Pod(spared) => numbers("/proc")?
                 .into_iter()
-                .filter(|one| !spared.contains(one))
+                .filter(|one| !spared.contains(one) && !proxies.contains(one))
                 .collect(),
             Scope::Listed(list) => list(),
         };
@@ -113,10 +136,10 @@ impl Processes {
 
     /// Signals until two looks in a row find the same threads stopped, since a process may fork
     /// during one. `None`: the deadline came first.
-    pub(crate) fn stop(&self, deadline: Instant) -> Result<Option<Threads>> {
+    pub(crate) fn stop(&self, deadline: Instant, proxies: &[u32]) -> Result<Option<Threads>> {
         let (mut before, mut began, mut attempt) = (None, Instant::now(), FIRST_ATTEMPT);
         loop {
-            let threads = self.threads()?;
+            let threads = self.threads(proxies)?;
             let running = threads.iter().filter(|(_, switches)| switches.is_none());
             let mut running: BTreeSet<_> = running.map(|((process, _), _)| *process).collect();
             if running.is_empty() && before.as_ref() == Some(&threads) {
@@ -148,7 +171,7 @@ impl Processes {
     /// Whether none of the threads has run. A new process, such as a probe, does not count: the
     /// sender looks for writes by others.
     pub(crate) fn have_rested(&self, stopped: &Threads) -> Result<bool> {
-        let now = self.threads()?;
+        let now = self.threads(&[])?;
         Ok(stopped
             .iter()
             .all(|(thread, switches)| now.get(thread) == Some(switches)))
@@ -159,6 +182,22 @@ impl Processes {
 /// process there, it shares the namespace.
 pub(crate) fn is_sidecar(process: u32, status: &str, namespace: &Path) -> bool {
     process != 1 && field(status, "PPid:") == Some("0") && namespace != Path::new(MACHINE_NAMESPACE)
+}
+
+/// The name of the socket at the other end of a connection, if that is in this network namespace.
+fn far_end(stream: &TcpStream) -> Option<PathBuf> {
+    let ends = [stream.peer_addr().ok()?, stream.local_addr().ok()?];
+    let [far, near] = ends.map(|end| format!(":{:04X}", end.port()));
+    let tables = ["tcp", "tcp6"].map(|name| std::fs::read_to_string(format!("/proc/net/{name}")));
+    let mut lines = tables.iter().flatten().flat_map(|table| table.lines());
+    lines.find_map(|line| match Vec::from_iter(line.split_whitespace())[..] {
+        [_, own, other, _, _, _, _, _, _, inode, ..]
+            if own.ends_with(&far) && other.ends_with(&near) =>
+        {
+            Some(format!("socket:[{inode}]").into())
+        }
+        _ => None,
+    })
 }
 
 fn signal(process: u32, signal: Signal) -> nix::Result<()> {

@@ -15,6 +15,7 @@ use crate::control::{FENCE, Task};
 use crate::files::Tree;
 use crate::index::{self, Hash, Index};
 use crate::link::{Link, Sockets};
+use crate::owners::{self, Owners};
 use crate::problem::{self, permanent};
 use crate::scan::{self, Sink};
 use crate::shared::{Shared, TICK};
@@ -36,6 +37,7 @@ pub(crate) struct Receiver {
     /// Saves reading the files that have not changed since the last scan.
     index: Index,
     mismatches: u32,
+    has_tried_root: bool,
 }
 
 /// What a receiver knows about one link.
@@ -82,14 +84,23 @@ impl Receiver {
             volumes: Vec::new(),
             index,
             mismatches: 0,
+            has_tried_root: false,
         };
-        if let Err(error) = receiver.open() {
+        // Only an order names the user to try instead of root.
+        if let Err(error) = receiver.open()
+            && !owners::refuses_root(&error)
+        {
             receiver.shared.lock().fail(problem::of(&error));
         }
         receiver
     }
 
     fn open(&mut self) -> Result<()> {
+        if let Some(user) = self.shared.order().and_then(|order| order.user)
+            && !std::mem::replace(&mut self.has_tried_root, true)
+        {
+            owners::assume_if_refused(&self.tree, &user)?;
+        }
         if self.volumes.is_empty() {
             let open = |name: &String| {
                 Volume::open(&self.tree, name)
@@ -124,6 +135,9 @@ impl Receiver {
 
     pub fn run(mut self) {
         while let Some((order, epoch)) = self.shared.next() {
+            if let Err(error) = self.open() {
+                self.shared.lock().fail(problem::of(&error));
+            }
             if let Task::Promote(at) = order.task {
                 match self.promote(at) {
                     Ok(()) => self.shared.lock().done = Some(order.task),
@@ -137,7 +151,11 @@ impl Receiver {
                     // A journal that has filled its volume must not keep it full.
                     let _ = self.each(|one| one.abandon_journal().map(|_| one.drop_remains()));
                 }
-                self.shared.lock().fail(problem.clone());
+                match problem.is_permanent {
+                    true => self.shared.lock().fail(problem.clone()),
+                    // The sender reports all others. That of a snapshot leaves when it is done.
+                    false => self.shared.lock().is_ready = false,
+                }
                 // The sender closes the link when it has read the reason.
                 let _ = link.send(&Reply::Failed(problem));
                 let _ = std::io::copy(&mut link, &mut std::io::sink());
@@ -314,6 +332,9 @@ impl Receiver {
                     wire::write(link, &Reply::Has(hash))?;
                 }
             }
+        }
+        for hash in Owners::of_receiver(&self.tree).hashes() {
+            wire::write(link, &Reply::Has(hash))?;
         }
         self.scan(link)?;
         self.index

@@ -16,6 +16,7 @@ use crate::index::{
     self, BLOCK, Builder, CHUNK, Entries, Entry, Hash, Index, Kind, SEPARATOR, Stamp, ZEROS,
     is_same,
 };
+use crate::owners::Owners;
 use crate::problem::permanent;
 
 /// How old a ctime must be before the next write is sure to change it.
@@ -167,6 +168,7 @@ pub(crate) fn scan(
 ) -> Result<(Index, Findings)> {
     let mut scan = Scan {
         old,
+        owners: &tree.owners,
         entries: old.entries()?,
         new: old.successor()?,
         sink,
@@ -210,6 +212,7 @@ struct FirstName {
 
 struct Scan<'a> {
     old: &'a Index,
+    owners: &'a Owners,
     entries: Entries<'a>,
     new: Builder,
     sink: &'a mut dyn Sink,
@@ -257,7 +260,7 @@ impl Scan<'_> {
         let mut entry = Entry {
             path: path.clone(),
             kind: Kind::Directory,
-            meta: Meta::of(&stat),
+            meta: self.owners.map(Meta::of(&stat)),
             stamp: stamp(&stat),
             is_settled: Some(stamp(&stat).changed) < self.horizon,
             hashes: 0,
@@ -294,6 +297,7 @@ impl Scan<'_> {
             }
             (FileType::Fifo, _) => {
                 let meta = Meta::of_fifo(parent, &name, &stat).with_context(unreadable(&path))?;
+                let meta = self.owners.map(meta);
                 (entry.kind, entry.meta) = (Kind::Fifo, meta.clone());
                 Some(self.special(entry, false, Change::Fifo { name, meta })?)
             }
@@ -346,7 +350,8 @@ impl Scan<'_> {
             self.findings.is_changed = true;
             return Ok(());
         };
-        entry.meta = Meta::read(&directory, stat).with_context(unreadable(&path))?;
+        let meta = Meta::read(&directory, stat).with_context(unreadable(&path))?;
+        entry.meta = self.owners.map(meta);
         let is_same = is_same(self.take_old(&entry)?.as_ref(), &entry);
         let leave = Change::Leave(entry.meta.clone());
         self.new.add(entry)?;
@@ -415,7 +420,8 @@ impl Scan<'_> {
         }
         entry.is_settled &= entry.stamp == stamp(&opened);
         entry.stamp = stamp(&opened);
-        entry.meta = Meta::read(&file, &opened).with_context(unreadable(&path))?;
+        let meta = Meta::read(&file, &opened).with_context(unreadable(&path))?;
+        entry.meta = self.owners.map(meta);
         let old = self.take_old(&entry)?.filter(is_file);
         let (size, is_new) = (entry.stamp.size, old.is_none());
         self.unsent.push(Change::Open { name, size, is_new });

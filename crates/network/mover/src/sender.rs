@@ -12,10 +12,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::change::Change;
 use crate::control::Task;
-use crate::emptied::{Guard, judge_first};
+use crate::emptied::{Guard, is_newer, judge_first};
 use crate::files::{self, Tree};
 use crate::index::{self, Builder, Hash, Index, Item};
 use crate::link::{Link, Purpose};
+use crate::owners::{self, Owners};
 use crate::pause;
 use crate::problem::Judged;
 use crate::receiver::MAX_REMAINS;
@@ -175,6 +176,18 @@ impl Sender {
 
     /// An error ends the connection, because what the receiver has is then unknown.
     pub fn take(&mut self, step: Step) -> Result<Outcome> {
+        let outcome = self.try_step(step);
+        if let Err(error) = &outcome
+            && owners::refuses_root(error)
+            && let Some(user) = self.shared.order().and_then(|order| order.user)
+            && owners::assume(&user).is_ok()
+        {
+            bail!("the storage refuses root, so the mover tries the application's user");
+        }
+        outcome
+    }
+
+    fn try_step(&mut self, step: Step) -> Result<Outcome> {
         let mut session = match self.session.take() {
             Some(session) if !session.link.sockets().is_closed() => session,
             _ if step == Step::Open => self.connect()?,
@@ -298,6 +311,7 @@ impl Sender {
             self.is_measured = true;
         }
         let order = self.shared.order().unwrap_or_default();
+        self.tree.is_recreated |= order.snapshot.is_some_and(|at| is_newer(&self.tree, at));
         let to = order
             .receiver
             .context("the gateway has no way to the receiving mover yet")?;
@@ -320,8 +334,10 @@ impl Sender {
     fn list(&mut self, session: &mut Session) -> Result<()> {
         session.link.send(&Request::List)?;
         let (mut new, mut known) = (Builder::new(&self.index.scratch)?, self.index.entries()?);
+        let mut owners = Owners::default();
         loop {
             match session.reply()? {
+                Reply::Has(hash) if owners.take(hash) => {}
                 Reply::Has(hash) if session.remains.len() < MAX_REMAINS => {
                     session.remains.insert(hash);
                 }
@@ -339,7 +355,7 @@ impl Sender {
                 Reply::Done(_) | Reply::Failed(_) => break,
             }
         }
-        self.index = new.finish()?;
+        (self.index, self.tree.owners) = (new.finish()?, owners);
         self.guard.standby = Some(self.index.listing()?);
         (session.is_listed, session.last_pass) = (true, None);
         session.journal.clear();

@@ -133,7 +133,7 @@ impl Shared {
 
     fn accepts_links(&self, order: &Order) -> bool {
         match self.role {
-            Role::Send => order.refresh.is_some() && order.followers.is_none(),
+            Role::Send => order.is_for_follower(),
             Role::Receive => !matches!(order.task, Task::Promote(_)),
         }
     }
@@ -234,6 +234,7 @@ impl Shared {
             problem,
             alarm: state.alarm.clone(),
             guards: true,
+            snapshot: order.snapshot,
         }
     }
 }

@@ -52,7 +52,7 @@ pub(crate) enum Request {
 pub(crate) enum Reply {
     Done(Holdings),
     Item(Item),
-    /// An interrupted refresh has left data with this hash.
+    /// An interrupted refresh has left data with this hash, or it stands for [`crate::owners`].
     Has(Hash),
     /// May come at any time, and is the last reply.
     Failed(Problem),

@@ -90,6 +90,8 @@ features! {
     ShortDecisions = 3,
     /// Moves with data, and standbys.
     Transfers = 3,
+    /// Moves and standbys of volumes that cannot be mounted twice.
+    ColdTransfers = 4,
     /// A start from the volumes that a move has left, as from a standby.
     KeptStandby = 4,
     /// Volume objects for claims that belong to no application.

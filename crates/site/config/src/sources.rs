@@ -83,7 +83,7 @@ const OF_NODE: &[(&str, &str)] = &[
     ),
     (
         "backends",
-        "Array of {name, kind, kubeconfig, context, real_names, reserved_names, namespace_template, pod_security, pod_rights, allowed_rights, allowed_cluster_roles, namespaces, cluster_scoped_kinds, denied_kinds, allowed_external_ips, allowed_priority_classes, labels, metrics, lost_after, grows_to, shells, keep_volumes_for, images, transfers, transfer_rate, mover_image}; pod_rights is any, baseline or strict; allowed_rights are such as \"update configmaps\"; grows_to is {cpu, memory, machine = {cpu, memory}} of a cluster that adds machines by itself; kind is kubernetes, openstack or vsphere, and docs/backends/ has the keys of each",
+        "Array of {name, kind, kubeconfig, context, real_names, reserved_names, namespace_template, pod_security, pod_rights, allowed_rights, allowed_cluster_roles, namespaces, cluster_scoped_kinds, denied_kinds, allowed_external_ips, allowed_priority_classes, labels, metrics, lost_after, grows_to, shells, keep_volumes_for, images, transfers, transfer_rate, mover_image, snapshot_class}; pod_rights is any, baseline or strict; allowed_rights are such as \"update configmaps\"; grows_to is {cpu, memory, machine = {cpu, memory}} of a cluster that adds machines by itself; kind is kubernetes, openstack or vsphere, and docs/backends/ has the keys of each",
     ),
     (
         "metrics",

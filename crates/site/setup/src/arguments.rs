@@ -113,6 +113,10 @@ pub struct SetupArguments {
     /// resolves: yes, or no for krake-shop [proposal: yes; without --yes or a terminal: no]
     #[arg(long, value_name = "yes|no", help_heading = "Kubernetes")]
     pub(crate) real_names: Option<String>,
+    /// VolumeSnapshotClass from which standbys are refreshed without a pause, or `none` [proposal:
+    /// that of the default storage; without --yes or a terminal: none]
+    #[arg(long, value_name = "NAME", help_heading = "Kubernetes")]
+    pub(crate) snapshot_class: Option<String>,
 
     /// The clouds.yaml with the node's credentials
     #[arg(long, value_name = "FILE", help_heading = "OpenStack")]

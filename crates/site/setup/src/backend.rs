@@ -37,6 +37,8 @@ pub(crate) async fn ask(
             if ask_real_names(dialogue, given)? {
                 keys.insert("real_names".to_owned(), true.into());
             }
+            let class = cluster.ask_snapshot_class(dialogue, given).await?;
+            keys.extend(class.map(|class| ("snapshot_class".to_owned(), class.into())));
             draft.put("backends", vec![keys])?;
             Ok(Some(cluster))
         }

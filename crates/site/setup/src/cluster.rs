@@ -109,6 +109,34 @@ impl Cluster {
         Ok(Self { installer, access })
     }
 
+    /// Proposes a snapshot class if the cluster has one. A script that gives neither the flag nor
+    /// `--yes` gets none.
+    pub(crate) async fn ask_snapshot_class(
+        &self,
+        dialogue: &mut Dialogue,
+        given: &SetupArguments,
+    ) -> anyhow::Result<Option<String>> {
+        let (classes, flag) = (
+            self.installer.snapshot_classes().await,
+            given.snapshot_class.as_deref(),
+        );
+        if flag.is_none() && (classes.is_empty() || !given.yes && !dialogue.is_interactive()) {
+            return Ok(None);
+        }
+        let names = [&classes[..], &["none".to_owned()]].concat().join(", ");
+        let text = format!("Snapshot class for standbys without a pause ({names})");
+        let question =
+            Question::new(&text, "--snapshot-class", flag).proposing(classes.first().cloned());
+        dialogue.ask(&question, |name| {
+            let is_known = name == "none" || classes.iter().any(|class| class == name);
+            ensure!(
+                is_known,
+                "write one of: {names}. A class needs `deletionPolicy: Delete`"
+            );
+            Ok((name != "none").then(|| name.to_owned()))
+        })
+    }
+
     /// What [`Self::prepare`] will change in the cluster.
     pub(crate) fn changes(&self) -> Option<String> {
         let Access::Administrator { guard_image } = &self.access else {

@@ -25,18 +25,28 @@ pub fn obstacle_in(manifest: &Value) -> Option<String> {
             title(manifest)
         ));
     }
-    claims_in(manifest).iter().find_map(|claim| {
-        let why = if claim["spec"]["volumeMode"] == "Block" {
-            "it is a block volume, and Krake copies only file systems"
-        } else if list(&claim["spec"], "accessModes").contains(&"ReadWriteOncePod".into()) {
-            "ReadWriteOncePod keeps the mover's pod from mounting it, which ReadWriteOnce allows"
-        } else {
-            return None;
-        };
-        let name = claim["metadata"]["name"].as_str().unwrap_or_default();
-        let name = name.escape_debug();
-        Some(format!("the claim {name} cannot be copied: {why}"))
-    })
+    let mut claims = claims_in(manifest).iter();
+    let claim = claims.find(|claim| claim["spec"]["volumeMode"] == "Block")?;
+    Some(format!(
+        "the claim {} cannot be copied: it is a block volume, and Krake copies only file systems",
+        name_of(claim)
+    ))
+}
+
+fn name_of(claim: &Value) -> impl std::fmt::Display {
+    let name = claim["metadata"]["name"].as_str().unwrap_or_default();
+    name.escape_debug()
+}
+
+/// Why a volume of these manifests can only be copied after the application has stopped.
+pub fn mounted_once(manifests: &[Value]) -> Option<String> {
+    let mut claims = manifests.iter().flat_map(claims_in);
+    let claim = claims
+        .find(|one| list(&one["spec"], "accessModes").contains(&"ReadWriteOncePod".into()))?;
+    Some(format!(
+        "the claim {} is ReadWriteOncePod, so the application would be down for the whole copy; `spec.migration.copyAfterStop: true` accepts that",
+        name_of(claim)
+    ))
 }
 
 /// Why a volume that this manifest mounts cannot be copied. `claims` are those of all manifests.
@@ -134,10 +144,6 @@ mod tests {
         let found = ["rows".to_owned()];
         for (manifest, words) in [
             (&claim("rows", &json!({"volumeMode": "Block"})), "block"),
-            (
-                &set(&json!({"accessModes": ["ReadWriteOncePod"]})),
-                "mounting",
-            ),
             (&pod, "no manifest"),
             (&custom, "custom kind"),
             (&machine, "disk of VirtualMachine/box"),
@@ -145,7 +151,9 @@ mod tests {
             let why = obstacle(std::slice::from_ref(manifest), &found).unwrap();
             assert!(why.contains(words), "{why}");
         }
-        let whole = [claim("rows", &json!({})), set(&json!({})), pod, custom];
+        let once = set(&json!({"accessModes": ["ReadWriteOncePod"]}));
+        let whole = [claim("rows", &json!({})), once, pod, custom];
+        assert!(mounted_once(&whole).unwrap().contains("copyAfterStop"));
         assert_eq!(obstacle(&whole, &found), None);
     }
 

@@ -64,6 +64,11 @@ pub(super) fn obstacle(app: &StoredApp, memory: &Memory, from: &SiteState) -> Op
     }
 }
 
+/// The same for a move, which cannot read snapshots instead of the volumes.
+fn obstacle_to_move(app: &StoredApp, memory: &Memory, from: &SiteState) -> Option<String> {
+    obstacle(app, memory, from).or_else(|| app.needs_consent.clone())
+}
+
 fn has_several_sites(app: &StoredApp) -> bool {
     app.order.is_some() || (app.policy.several.as_ref()).is_some_and(|one| one.is_many())
 }
@@ -96,8 +101,9 @@ pub(crate) fn motive<'a>(
     let was_tried = app
         .carry_over()
         .is_some_and(|past| !past.setbacks.is_empty());
-    let is_possible =
-        || was_tried || (obstacle(app, memory, from).is_none() && sites.iter().any(receives));
+    let is_possible = || {
+        was_tried || (obstacle_to_move(app, memory, from).is_none() && sites.iter().any(receives))
+    };
     follows(app, from.leaving && is_possible()).then_some((Motive::Policy, from))
 }
 
@@ -144,7 +150,7 @@ pub(crate) fn refusal(
             "a move there was given up, and only a new spec or `--copy-data` tries it again: {why}"
         ))
     };
-    obstacle(app, memory, from)
+    obstacle_to_move(app, memory, from)
         .or_else(|| barrier(app, &from.target, site))
         .or_else(failed)
 }
@@ -206,7 +212,7 @@ pub fn handover(app: &StoredApp, world: &dyn World) -> Result<Target, String> {
     let mut sites = problem.sites.iter();
     let from = sites.find(|site| Some(&site.target) == problem.current.as_ref());
     let from = from.cloned().ok_or("it does not run")?;
-    if let Some(why) = prohibition(app).or_else(|| obstacle(app, &memory, &from)) {
+    if let Some(why) = prohibition(app).or_else(|| obstacle_to_move(app, &memory, &from)) {
         return Err(why);
     }
     for site in &mut problem.sites {

@@ -25,6 +25,8 @@ use crate::{Memory, StoredApp, continuity, leases, plan, volumes};
 const PATIENCE: Duration = Duration::from_secs(600);
 /// The same while the application is down, beyond the expected time. A mover restarts within it.
 const STOPPED_PATIENCE: Duration = Duration::from_secs(45);
+/// The same if the sender starts only after the stop. Its volume may have to be attached first.
+const COLD_PATIENCE: Duration = Duration::from_secs(180);
 /// A last pass that makes progress may take this many times as long as one that makes none.
 const SLOWDOWN_MAX: u32 = 10;
 /// How often one move stops the application.
@@ -283,6 +285,7 @@ impl Step<'_> {
         let (idle, taken) = (now - pace.changed, now - pace.begun);
         match transfer.stage {
             Stage::Stopping => taken > STOPPED_PATIENCE + self.app.outline.grace,
+            Stage::Final if transfer.is_cold => idle > COLD_PATIENCE,
             Stage::Final => {
                 let limit = STOPPED_PATIENCE + expected;
                 idle > limit || taken > limit * SLOWDOWN_MAX

@@ -277,6 +277,12 @@ fn current(app: &StoredApp, memory: &Memory, world: &dyn World) -> Option<Said> 
         .as_ref()
         .map_or_else(String::new, |why| format!("; {why}"));
     let Some(time) = captured_at(app, memory, standby) else {
+        let problem = memory.transfers.problem(app, standby);
+        if let Some(problem) = problem.filter(|one| one.is_permanent && standby.volumes.is_empty())
+        {
+            let message = format!("it has no standby: {}", problem.message);
+            return Some((false, Reason::NoStandby, message));
+        }
         return Some((
             false,
             Reason::FirstCopy,

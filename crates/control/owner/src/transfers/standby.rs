@@ -137,8 +137,8 @@ pub(super) fn newest(app: &StoredApp, memory: &Memory, world: &dyn World) -> Opt
     all.max_by_key(|one| worth(app, memory, one))
 }
 
-/// Notes in the next assignment whether the old volumes are still the standby, and which standby
-/// each first capture replaces.
+/// Notes in the next assignment whether the old volumes are still the standby, which standby each
+/// first capture replaces, and which transfers wait for the stop.
 pub(crate) fn pass_on(app: &StoredApp, memory: &Memory, next: &mut Assigned) {
     if let Some(left) = next
         .carry_over
@@ -170,6 +170,9 @@ pub(crate) fn pass_on(app: &StoredApp, memory: &Memory, next: &mut Assigned) {
     for one in &mut next.transfers {
         let is_first = one.refresh.is_some() && captured_at(app, memory, one).is_none();
         one.succeeds = earlier.clone().filter(|_| is_first);
+        if matches!(one.stage, Stage::Standby | Stage::Precopy) {
+            one.is_cold = app.policy.data.is_cold;
+        }
     }
 }
 

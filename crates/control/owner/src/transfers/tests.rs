@@ -240,6 +240,21 @@ fn an_application_is_not_stopped_for_a_long_last_pass_or_without_room() {
 }
 
 #[test]
+fn a_copy_after_the_stop_may_take_long_while_it_makes_progress() {
+    let mut play = database(json!({"migration": {"copyAfterStop": true}}));
+    play.ask("site2", "copy");
+    play.reach_last_pass();
+    assert!(play.transfers()[0].is_cold);
+    for bytes in 1..20 {
+        play.pass(170_000);
+        play.movers(|report| (report.is_done, report.progress.done_bytes) = (false, bytes));
+        assert_eq!(play.stage(), Some(Stage::Final));
+    }
+    play.pass(181_000);
+    assert_eq!(play.stage(), Some(Stage::Precopy));
+}
+
+#[test]
 fn a_permanent_problem_restarts_the_application_even_at_a_drained_site() {
     let mut play = database(json!({}));
     play.world.sites[0].draining = true;

@@ -12,6 +12,7 @@ use crate::backend::release::merge;
 use crate::movers::claims::Captured;
 use crate::movers::pods::{has_ended, side_of};
 use crate::movers::policies::POLICY;
+use crate::movers::snapshots::{SNAPSHOT, is_clone};
 use crate::movers::{ARRIVED, Note, TRANSFER, busy, name_of, noted, transfer_of};
 
 fn place_of(object: &Value) -> &str {
@@ -33,6 +34,9 @@ impl Inner {
         params: &ListParams,
         must_be_whole: bool,
     ) -> Result<Vec<(Value, Note)>, BackendError> {
+        if kind == SNAPSHOT && self.cluster.known(kind.0, kind.1).is_none() {
+            return Ok(Vec::new());
+        }
         let all = match self.values(kind, None, params).await {
             Err(error) if error.code == Code::Unsupported => Vec::new(),
             Err(error) if error.code == Code::Forbidden && !must_be_whole => Vec::new(),
@@ -53,7 +57,8 @@ impl Inner {
     pub(super) async fn held_transfers(&self) -> Result<Vec<HeldTransfer>, BackendError> {
         self.load().await?;
         let params = ListParams::default().labels(TRANSFER).match_any();
-        let lists = [PODS, CLAIMS, POLICY].map(|kind| self.of_transfers(kind, &params, false));
+        let lists =
+            [PODS, CLAIMS, POLICY, SNAPSHOT].map(|kind| self.of_transfers(kind, &params, false));
         let found = try_join_all(lists).await?;
         let mut moving = self.moving.lock();
         for (object, note) in found.iter().flatten() {
@@ -84,20 +89,26 @@ impl Inner {
     ) -> Result<(), BackendError> {
         self.load().await?;
         let params = ListParams::default().labels(&format!("{TRANSFER}={id}"));
-        let (mut pods, mut claims, policies) = tokio::try_join!(
+        let (mut pods, mut claims, policies, snapshots) = tokio::try_join!(
             self.of_transfers(PODS, &params, keep.is_some()),
             self.of_transfers(CLAIMS, &params, keep.is_some()),
             self.of_transfers(POLICY, &params, false),
+            self.of_transfers(SNAPSHOT, &params, false),
         )?;
         for all in [&mut pods, &mut claims] {
             all.retain(|(_, note)| keep.is_none_or(|keeping| keeping.app == note.app));
         }
+        let clones = Vec::from_iter(claims.extract_if(.., |(claim, _)| is_clone(claim)));
         let mut removals = Vec::from_iter(pods.iter().map(|(pod, _)| self.discard(PODS, pod)));
         removals.extend(policies.iter().map(|(one, _)| self.discard(POLICY, one)));
         if keep.is_none() {
             removals.extend(claims.iter().map(|(one, _)| self.discard(CLAIMS, one)));
         }
         try_join_all(removals).await?;
+        // The next search for what transfers have left finds those that have to wait.
+        let [clones, snapshots] =
+            [&clones, &snapshots].map(|all| Vec::from_iter(all.iter().map(|one| &one.0)));
+        self.discard_refreshes(&clones, &snapshots).await?;
         // A sender only reads, so the application need not wait for it.
         let writes = |pod: &Value| side_of(pod) == Some(Side::Receives) && !has_ended(pod);
         if let Some((pod, _)) = pods.iter().find(|(pod, _)| writes(pod)) {

@@ -68,7 +68,7 @@ impl Round<'_> {
         let noted = Captured::read(&own);
         let intact = noted.as_ref().filter(|one| one.is_intact(self.order, &own));
         let mut captured_at = intact.map(|one| one.at);
-        let parts = self.run_movers(&own).await?;
+        let parts = self.run_movers(&own, None).await?;
         let promoted_to = self
             .remembered(|one| one.promoted_to)
             .filter(|at| captured_at == Some(*at));
@@ -116,7 +116,7 @@ impl Round<'_> {
                 captured.filter(|one| claims.iter().any(|name| one.claims.contains_key(*name)));
             Order {
                 captured_at: own.map(|one| one.at),
-                ..self.order_for(task)
+                ..self.order_for(part, task)
             }
         };
         self.ask_all(parts, order_of).await

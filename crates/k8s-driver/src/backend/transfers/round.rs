@@ -1,5 +1,7 @@
 //! One look at a transfer: what both sides do with their movers.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
@@ -18,12 +20,13 @@ use crate::backend::release::merge;
 use crate::backend::{Inner, MANAGER};
 use crate::cluster::{call, call_unless};
 use crate::movers::pods::{
-    Mover, bounded_resources, claims_in, is_running, mover_name, trouble_of,
+    Mover, bounded_resources, claims_in, is_running, manifest_of, mover_name, trouble_of,
 };
 use crate::movers::policies::{self, POLICY};
 use crate::movers::report::Answer;
-use crate::movers::security::Confinement;
-use crate::movers::volumes::{first_user, neighbour, starts, users};
+use crate::movers::security::{Access, Confinement, user_of};
+use crate::movers::templates::add_level;
+use crate::movers::volumes::{first_user, neighbour, starts, together, users};
 use crate::movers::{
     MANUAL, Note, TRANSFER, busy, is_deleted, name_of, named, noted, refused, transfer_of,
 };
@@ -199,10 +202,11 @@ impl<'a> Round<'a> {
     }
 
     /// Gives each part its mover, and removes all others. `usable` are the claims that they may
-    /// mount.
+    /// mount, unless there is a `clone` of the only one.
     pub(super) async fn run_movers(
         &self,
         usable: &[&Value],
+        clone: Option<&Value>,
     ) -> Result<Vec<Part<'_>>, BackendError> {
         let (transfer, side) = (&self.order.transfer, self.order.side);
         let parts = transfer.parts();
@@ -217,7 +221,7 @@ impl<'a> Round<'a> {
         let runs = Vec::from_iter(
             parts
                 .iter()
-                .map(|part| self.run_mover(part, usable, &image)),
+                .map(|part| self.run_mover(part, (usable, clone), &image)),
         );
         let movers = join_all(runs).await;
         Ok(parts.into_iter().zip(movers).collect())
@@ -226,7 +230,7 @@ impl<'a> Round<'a> {
     async fn run_mover(
         &self,
         part: &str,
-        usable: &[&Value],
+        (usable, clone): (&[&Value], Option<&Value>),
         image: &Result<String, String>,
     ) -> Result<Option<&Value>, BackendError> {
         let (order, names) = (self.order, claims_in(self.order, part));
@@ -245,11 +249,26 @@ impl<'a> Round<'a> {
                 "a claim is missing or being deleted, among `{names}`"
             )));
         }
+        let confinement = Confinement::of(&self.namespace, self.inner.config.pod_security);
+        let is_beside = order.side == Side::Sends && clone.is_none();
+        let (controllers, mut others) = (self.controllers(&names), Vec::new());
+        if is_beside {
+            others.extend(users(&self.pods, |one| names.contains(one)));
+            others.extend(controllers.iter().map(|one| &**one));
+        }
+        let mut next = manifest_of(order, part).clone();
+        add_level(&mut next, &order.workload.app.namespace, &Value::Null, true);
         let mover = Mover {
             order,
             part,
+            // Some storage can mount a clone only where its source is.
             neighbour: neighbour(&self.pods, &claims).filter(|_| order.side == Side::Sends),
-            confinement: Confinement::of(&self.namespace, self.inner.config.pod_security),
+            confinement,
+            access: match order.side {
+                Side::Sends => confinement.access(&others, &next),
+                Side::Receives => Access::default(),
+            },
+            clone: clone.map(name_of),
         };
         let wanted = image
             .as_ref()
@@ -262,7 +281,7 @@ impl<'a> Round<'a> {
             };
             return match self.pods.iter().find(|pod| has_one(pod)) {
                 Some(earlier) => self.explain(earlier, &[]).await.map(|()| None),
-                None if order.side == Side::Sends && !self.may_mount(&claims)? => Ok(None),
+                None if is_beside && (mover.has_to_wait() || !self.may_mount(&claims)?) => Ok(None),
                 None => self.start_mover(wanted?, part).await.map(|()| None),
             };
         };
@@ -274,14 +293,36 @@ impl<'a> Round<'a> {
         // The disk may have been mounted again for the application, and the sender does not see
         // that.
         let last_start = starts(&users(&self.pods, |one| names.contains(one))).pop_last();
-        let is_stale = order.transfer.alarm.is_some()
+        let is_stale = clone.is_none()
+            && order.transfer.alarm.is_some()
             && last_start > Timestamp::deserialize(&pod["metadata"]["creationTimestamp"]).ok();
         if is_deleted(pod) || is_stale || mover.replaces(pod, wanted.as_ref().ok()) {
             self.inner.discard(PODS, pod).await?;
         } else if is_running(pod) {
             return Ok(Some(pod));
         }
-        self.explain(pod, &claims).await.map(|()| None)
+        let explained = self
+            .explain(pod, &clone.map_or(claims, |one| vec![one]))
+            .await;
+        explained.map(|()| None).map_err(|mut error| {
+            if is_beside && error.message.contains("MountVolume") {
+                error.message += match mover.access.is_read_only {
+                    true => ". Restart the application's pods with a rollout, so that the mover can share their mount",
+                    false => ". If the storage cannot mount a volume twice, set `spec.migration.copyAfterStop: true`",
+                };
+            }
+            error
+        })
+    }
+
+    /// The application's controllers whose pods mount one of these claims.
+    fn controllers(&self, claims: &BTreeSet<&str>) -> Vec<Arc<Value>> {
+        let known = self.inner.known.lock();
+        let ledger = known.get(&self.order.workload.uid).map(|one| &one.ledger);
+        let all = ledger.into_iter().flat_map(|it| self.inner.controllers(it));
+        let all = all.map(|(_, live)| live);
+        all.filter(|one| !together(one, claims).is_empty())
+            .collect()
     }
 
     /// Whether a sender may mount these claims, because no pod is about to be the first to do so.
@@ -374,9 +415,10 @@ impl<'a> Round<'a> {
         Some(events.last()?["message"].as_str()?.to_owned())
     }
 
-    /// What all movers of this transfer are told.
-    pub(super) fn order_for(&self, task: Task) -> Order {
+    /// What the movers of a part are told at both sites.
+    pub(super) fn order_for(&self, part: &str, task: Task) -> Order {
         Order {
+            user: user_of(manifest_of(self.order, part)),
             secret: self.order.secret,
             task,
             refresh: self.order.transfer.refresh,

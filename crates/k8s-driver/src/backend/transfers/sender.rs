@@ -6,20 +6,34 @@ use krake_driver::BackendError;
 use krake_model::Timestamp;
 use krake_model::command::Action;
 use krake_model::transfer::{Shape, Stage, TransferReport};
-use krake_mover::control::{DATA_PORT, Order, PAUSE_PORT, Task};
+use krake_mover::control::{DATA_PORT, Order, PAUSE_PORT, Status, Task};
 use kube::api::ObjectMeta;
 use serde::Deserialize as _;
+use serde_json::Value;
 
 use super::round::Round;
 use crate::backend::instances::labelled;
 use crate::movers::pods::address_of;
+use crate::movers::report::Answer;
+use crate::movers::snapshots::Class;
 use crate::movers::volumes::{
-    first_user, has_restarted, of_custom_kind, shapes, source_of, starts, users, writers,
+    first_user, has_restarted, is_exclusive, of_custom_kind, shapes, source_of, starts, users,
+    writers,
 };
 use crate::movers::{ARRIVED, MANUAL, busy, is_deleted, name_of, refused, report, sidecar};
 
 /// The volumes of an application, and what keeps the stage from being done.
 type Survey = (BTreeMap<String, Shape>, Option<BackendError>);
+
+/// What the senders of a transfer read.
+enum Source<'a> {
+    /// The claims themselves.
+    Volumes { pauses: bool },
+    /// Clones of the only claim.
+    Snapshots(Class, &'a Value),
+    /// Nothing, until the application has stopped.
+    Later,
+}
 
 impl Round<'_> {
     pub(super) async fn send(&self) -> Result<TransferReport, BackendError> {
@@ -27,7 +41,7 @@ impl Round<'_> {
         let (volumes, mut obstacle) = match self.survey().await {
             Err(error) if !error.code.is_temporary() => {
                 // They would go on with their last order.
-                self.remove_movers(|_| true).await?;
+                self.stop_sending().await?;
                 return Err(error);
             }
             survey => survey?,
@@ -57,66 +71,160 @@ impl Round<'_> {
                 order.workload.app.command(Action::UseStandby)
             )));
         }
-        pods.retain(|pod| transfer.refresh.is_some() && !writers(&pod["spec"], &[]).is_empty());
-        if !transfer.volumes.is_empty() {
-            self.open_network(&pods).await;
-        }
         let usable = Vec::from_iter(
             self.claims
                 .iter()
                 .filter(|one| volumes.contains_key(name_of(one)) && !is_deleted(one)),
         );
-        let parts = self.run_movers(&usable).await.unwrap_or_else(|error| {
-            obstacle = Some(error);
-            Vec::new()
-        });
+        let source = self
+            .source(&usable, volumes.len(), !pods.is_empty())
+            .await?;
+        let pauses = matches!(source, Source::Volumes { pauses: true });
+        pods.retain(|pod| transfer.refresh.is_some() && !writers(&pod["spec"], &[]).is_empty());
+        if !transfer.volumes.is_empty() {
+            self.open_network(if pauses { &pods } else { &[] }).await;
+        }
         let arrived_at = usable
             .iter()
             .filter_map(|claim| {
                 Timestamp::deserialize(&claim["metadata"]["annotations"][ARRIVED]).ok()
             })
             .max();
+        let order_of = |part: &str| Order {
+            receiver: order.doors.get(part).copied(),
+            alarm: transfer.alarm.clone(),
+            starts: transfer.refresh.map(|_| starts(&pods)),
+            arrived_at,
+            succeeds: transfer
+                .succeeds
+                .clone()
+                .filter(|left| transfer.alarm.is_some() || has_restarted(&pods, left, arrived_at)),
+            ..self.order_for(part, task)
+        };
+        let answers = match source {
+            Source::Snapshots(class, claim) if task == Task::Refresh => {
+                vec![self.refresh(&class, claim, order_of(name_of(claim))).await]
+            }
+            Source::Volumes { .. } => {
+                self.drop_snapshots().await?;
+                let answers = self.read_volumes(&usable, pauses.then_some(&pods), order_of);
+                answers.await.unwrap_or_else(|error| {
+                    obstacle = Some(error);
+                    Vec::new()
+                })
+            }
+            Source::Snapshots(..) | Source::Later => {
+                self.stop_sending().await?;
+                vec![Ok(Some(Status {
+                    is_done: transfer.stage == Stage::Precopy,
+                    guards: true,
+                    ..Status::default()
+                }))]
+            }
+        };
+        let mut report = report::sum(&transfer.id, &answers, obstacle);
+        if transfer.stage == Stage::Standby && pauses {
+            self.ask_for_sidecars();
+            self.inner.look_at_sidecars(order.workload.uid).await;
+            let problem = report.problem.as_mut();
+            if let Some(problem) = problem.filter(|_| answers.iter().all(Result::is_ok)) {
+                problem.message.extend(self.lacking_sidecar(&pods).await?);
+            }
+        }
+        report.volumes = volumes;
+        Ok(report)
+    }
+
+    /// The end of a problem's message, if one of these pods cannot be paused.
+    async fn lacking_sidecar(&self, pods: &[&Value]) -> Result<Option<String>, BackendError> {
+        let Some(pod) = pods.iter().find(|pod| sidecar::of(pod).is_none()) else {
+            return Ok(None);
+        };
+        let ledger = self.inner.ledger_of(self.order.workload.uid).await?;
+        let why = ledger.and_then(|ledger| self.inner.why_no_sidecar(&ledger));
+        let usual = format!("pod `{}` has no sidecar to pause it", name_of(pod));
+        let why = why.map_or(usual, |why| why.message);
+        Ok(Some(format!("; {why}: see {MANUAL}")))
+    }
+
+    /// What the senders read now. `claims` are the usable ones of so many volumes.
+    async fn source<'a>(
+        &self,
+        claims: &[&'a Value],
+        volumes: usize,
+        is_mounted: bool,
+    ) -> Result<Source<'a>, BackendError> {
+        let transfer = &self.order.transfer;
+        let class = match transfer.refresh {
+            Some(_) => self.inner.snapshot_class().await?,
+            None => None,
+        };
+        let snapshots = match (class, claims) {
+            (Some(Ok(class)), [claim]) if volumes == 1 && class.serves(claim) => {
+                Ok((class, *claim))
+            }
+            _ if volumes > 1 => Err("snapshots need an application with one volume".to_owned()),
+            (Some(Ok(class)), _) => Err(format!(
+                "the snapshot class `{}` is for other storage",
+                class.name
+            )),
+            (Some(Err(why)), _) => Err(why),
+            (None, _) => Err("the site's operator has set no `snapshot_class`".to_owned()),
+        };
+        let once = claims
+            .iter()
+            .find(|one| transfer.is_cold || is_exclusive(one));
+        let pauses = snapshots.is_err() && once.is_none();
+        if transfer.refresh.is_some() && !claims.is_empty() {
+            self.remembered(|one| one.pauses.replace(pauses));
+        }
+        let once = once.map(|claim| format!("claim `{}` cannot be mounted twice", name_of(claim)));
+        let why = match (transfer.stage, snapshots, once) {
+            (Stage::Standby | Stage::Fencing, Ok((class, claim)), _) => {
+                return Ok(Source::Snapshots(class, claim));
+            }
+            (Stage::Standby | Stage::Fencing, Err(why), Some(once)) => {
+                format!("no standby is possible: {once}, and {why}; see {MANUAL}")
+            }
+            (Stage::Precopy, _, Some(once)) if !transfer.is_cold => {
+                format!(
+                    "{once}; `spec.migration.copyAfterStop: true` copies it while the application is stopped"
+                )
+            }
+            (stage, _, Some(_)) if stage == Stage::Precopy || is_mounted => {
+                return Ok(Source::Later);
+            }
+            _ => return Ok(Source::Volumes { pauses }),
+        };
+        self.stop_sending().await?;
+        Err(refused(why))
+    }
+
+    /// Runs senders on the claims themselves. `paused` are the pods that a capture has to pause, if
+    /// it may.
+    async fn read_volumes(
+        &self,
+        claims: &[&Value],
+        paused: Option<&Vec<&Value>>,
+        order_of: impl Fn(&str) -> Order,
+    ) -> Result<Vec<Answer>, BackendError> {
+        let parts = self.run_movers(claims, None).await?;
         let order_of = |part: &str| {
-            let mut own = Order {
-                receiver: order.doors.get(part).copied(),
-                alarm: transfer.alarm.clone(),
-                starts: transfer.refresh.map(|_| starts(&pods)),
-                arrived_at,
-                succeeds: transfer.succeeds.clone().filter(|left| {
-                    transfer.alarm.is_some() || has_restarted(&pods, left, arrived_at)
-                }),
-                ..self.order_for(task)
-            };
+            let mut own = order_of(part);
             if let Some((_, others)) = parts.split_first().filter(|(first, _)| first.0 == part) {
                 let others = others
                     .iter()
                     .map(|(_, pod)| address_of((*pod.as_ref().ok()?)?, DATA_PORT));
                 own.followers = others.collect();
                 // A pod without the sidecar is listed too, so that no pause succeeds without it.
-                own.sidecars = pods
-                    .iter()
-                    .filter_map(|pod| address_of(pod, PAUSE_PORT))
-                    .collect();
-                own.pause_token.clone_from(&order.workload.pause_token);
+                let pods = paused.into_iter().flatten();
+                own.sidecars = pods.filter_map(|pod| address_of(pod, PAUSE_PORT)).collect();
+                own.skips_captures = paused.is_none();
+                own.pause_token.clone_from(&self.order.workload.pause_token);
             }
             own
         };
-        let answers = self.ask_all(&parts, order_of).await;
-        let mut report = report::sum(&transfer.id, &answers, obstacle);
-        if transfer.stage == Stage::Standby {
-            self.ask_for_sidecars();
-            if let Some(problem) = &mut report.problem
-                && answers.iter().all(Result::is_ok)
-                && let Some(pod) = pods.iter().find(|pod| sidecar::of(pod).is_none())
-            {
-                problem.message += &format!(
-                    "; pod `{}` has no sidecar to pause it: see {MANUAL}",
-                    name_of(pod)
-                );
-            }
-        }
-        report.volumes = volumes;
-        Ok(report)
+        Ok(self.ask_all(&parts, order_of).await)
     }
 
     async fn survey(&self) -> Result<Survey, BackendError> {

@@ -80,11 +80,6 @@ fn volumes_that_cannot_be_copied_are_refused_with_the_reason() {
             "block volume",
         ),
         (
-            set(),
-            with(own(), "spec.accessModes.0", "ReadWriteOncePod"),
-            "ReadWriteOncePod",
-        ),
-        (
             with(set(), "spec.template.spec.volumes", mounting("x")),
             own(),
             "do not create it",
@@ -204,4 +199,38 @@ fn a_site_is_done_when_all_parts_are_and_is_as_slow_as_the_slowest() {
     assert!(!sum("x", &[], None).is_done && !sum("x", &both, Some(busy("pod"))).is_done);
     let failed = sum("x", &[Err(busy("later")), Err(refused("never"))], None);
     assert!(failed.problem.unwrap().is_permanent);
+}
+
+#[test]
+fn a_snapshot_serves_one_refresh_and_a_problem_outlasts_its_sender() {
+    use std::time::{Duration, Instant};
+
+    use crate::movers::snapshots::{Refreshes, clone_of};
+
+    let snapshot = json!({"metadata": {"name": "s"}, "status": {"restoreSize": "2Gi"}});
+    let clone = clone_of(&snapshot, &claim("data"));
+    assert_eq!(clone["spec"]["resources"]["requests"]["storage"], "2Gi");
+
+    let refresh = json!({"refresh": {"everyMillis": 60_000, "maxPauseMillis": 1}});
+    let mut order: krake_mover::control::Order = serde_json::from_value(refresh).unwrap();
+    let (mut all, begun) = (Refreshes::default(), Instant::now());
+    let at = |seconds| begun + Duration::from_secs(seconds);
+    let status = |status| serde_json::from_value(status).unwrap();
+    let failed = status(json!({"problem": {"message": "lost", "isPermanent": true}}));
+    assert!(all.is_due(&order, at(0)));
+    assert_eq!(
+        [0, 61].map(|now| all.is_over(&failed, &order, at(now))),
+        [false, true]
+    );
+    all.end(&order, Duration::from_secs(20), at(100));
+    assert_eq!(
+        [139, 140].map(|now| all.is_due(&order, at(now))),
+        [false, true]
+    );
+    order.starts = Some([krake_model::Timestamp::from_millis(5)].into());
+    assert!(all.is_due(&order, at(101)));
+    assert!(!all.is_over(&status(json!({})), &order, at(150)));
+    assert_eq!(all.status, Some(failed));
+    assert!(all.is_over(&status(json!({"isDone": true})), &order, at(151)));
+    assert_eq!(all.status.unwrap().problem, None);
 }

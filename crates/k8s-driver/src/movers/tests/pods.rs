@@ -5,7 +5,9 @@ use k8s_openapi::api::core::v1::Pod;
 use super::*;
 use crate::PodSecurity;
 use crate::movers::pods::{Mover, trouble_of};
+use crate::movers::security::Access;
 use crate::movers::security::Confinement::{self, Baseline, Range, Restricted};
+use crate::movers::templates::{self, Built};
 use crate::movers::volumes::{neighbour, users};
 use crate::movers::{policies, sidecar};
 
@@ -15,6 +17,8 @@ fn mover(order: &TransferOrder, confinement: Confinement) -> Mover<'_> {
         part: "data-db-0",
         neighbour: None,
         confinement,
+        access: Access::default(),
+        clone: None,
     }
 }
 
@@ -40,8 +44,9 @@ fn a_sender_cannot_change_the_files_and_a_receiver_gets_the_pods_group() {
         let spec = &rendered(&mover(&order, confinement))["spec"];
         assert_eq!(
             spec["volumes"][2]["persistentVolumeClaim"],
-            json!({"claimName": "wal-db-0", "readOnly": true})
+            json!({"claimName": "wal-db-0"})
         );
+        assert_eq!(spec["containers"][0]["volumeMounts"][2]["readOnly"], true);
         assert!(spec["securityContext"]["fsGroup"].is_null());
         let context = &spec["containers"][0]["securityContext"];
         assert_eq!(context["runAsUser"], user);
@@ -207,4 +212,117 @@ fn the_sidecars_port_is_opened_only_for_pods_that_are_isolated_already() {
     assert_eq!(selectors(json!({}), "Ingress"), [json!({})]);
     assert!(selectors(json!({}), "Egress").is_empty());
     assert!(selectors(json!({"matchLabels": {"app": "web"}}), "Ingress").is_empty());
+}
+
+#[test]
+fn a_sender_shares_a_writable_mount_only_if_that_changes_no_label_and_no_group() {
+    let pod = |key: &str, value: Value| json!({"spec": {"securityContext": {key: value}, "containers": [{}]}});
+    let [a, b] =
+        ["s0:c1,c2", "s0:c3,c4"].map(|level| pod("seLinuxOptions", json!({"level": level})));
+    let [first, other] = [5000, 7].map(|group| pod("fsGroup", group.into()));
+    for (confinement, users, expected) in [
+        (Baseline, vec![], (false, Some("s0:c3,c4"))),
+        (Range(5000), vec![], (true, None)),
+        (Baseline, vec![&a, &a], (false, Some("s0:c1,c2"))),
+        (Baseline, vec![&a, &b], (true, None)),
+        (Restricted, vec![&a, &first], (true, None)),
+        (Range(5000), vec![&first], (false, None)),
+        (Range(5000), vec![&other], (true, None)),
+    ] {
+        let order = database();
+        let sender = rendered(&Mover {
+            access: confinement.access(&users, &b),
+            ..mover(&order, confinement)
+        });
+        let (spec, claim) = (
+            &sender["spec"],
+            &sender["spec"]["volumes"][1]["persistentVolumeClaim"],
+        );
+        let level = spec["containers"][0]["securityContext"]["seLinuxOptions"]["level"].as_str();
+        assert_eq!((claim["readOnly"] == true, level), expected, "{users:?}");
+    }
+}
+
+#[test]
+fn the_sender_of_a_clone_never_makes_a_last_pass() {
+    let mut order = order(vec![claim("data-db-0")]);
+    order.transfer.volumes = shapes(
+        &order,
+        &[with(
+            claim("data-db-0"),
+            "metadata.labels",
+            json!({crate::UID_LABEL: uid()}),
+        )],
+    )
+    .unwrap();
+    order.transfer.stage = Stage::Final;
+    let of_clone = Mover {
+        clone: Some("clone"),
+        ..mover(&order, Baseline)
+    };
+    let pod = running(rendered(&of_clone), "a");
+    assert!(!of_clone.replaces(&pod, None) && mover(&order, Baseline).replaces(&pod, None));
+}
+
+#[test]
+fn additions_to_a_template_wait_for_its_next_rollout() {
+    let linkerd = "config.linkerd.io/skip-inbound-ports";
+    let namespace = json!({"metadata": {"annotations": {linkerd: "5432"}}});
+    let apply = |mut manifest: Value, live: &Value| {
+        let (built, restarts) = Built::next(&manifest, live);
+        templates::add_level(&mut manifest, "shop", live, restarts);
+        templates::bypass_mesh(&mut manifest, &namespace, live, restarts);
+        built.note(&mut manifest);
+        manifest
+    };
+    let upgraded = apply(set(), &set());
+    assert_eq!(apply(set(), &upgraded)["spec"], set()["spec"]);
+    let next = with(set(), "spec.template.spec.containers.0.image", "pg:2");
+    let rolled = apply(next.clone(), &upgraded);
+    let template = &rolled["spec"]["template"];
+    assert!(template["spec"]["securityContext"]["seLinuxOptions"]["level"].is_string());
+    assert_eq!(template["metadata"]["annotations"][linkerd], "5432,17472");
+    assert_eq!(apply(next.clone(), &rolled), rolled);
+    assert_eq!(apply(next, &Value::Null), rolled);
+    let own = with(
+        set(),
+        "spec.template.spec.securityContext.seLinuxOptions.level",
+        "s0:c1,c2",
+    );
+    assert!(apply(own, &Value::Null).to_string().contains("s0:c1,c2"));
+}
+
+#[test]
+fn the_sidecar_is_blamed_for_itself_and_during_its_trial() {
+    let time = |second| jiff::Timestamp::from_second(second).unwrap();
+    let state = |name: &str, reason: &str| match reason {
+        "" => json!({"name": name, "restartCount": 0, "state": {"running": {}}}),
+        _ => json!({"name": name, "state": {"waiting": {"reason": reason}},
+            "restartCount": if reason.starts_with("Crash") { 3 } else { 0 }}),
+    };
+    let (crash, image) = ("CrashLoopBackOff", "ImagePullBackOff");
+    for (own, other, is_trial, now, expected) in [
+        ("", "", true, 19, "Open"),
+        ("", "", true, 20, "Works"),
+        (image, "", false, 44, "Open"),
+        (image, "", false, 45, "cannot start"),
+        (crash, "", false, 45, "cannot start"),
+        (image, image, true, 45, "Open"),
+        ("", crash, false, 45, "Open"),
+        ("", crash, true, 45, "failed with it"),
+        ("", "ContainerCreating", true, 599, "Open"),
+        ("", "ContainerCreating", true, 600, "not become ready"),
+    ] {
+        let is_ready = if own.is_empty() && other.is_empty() {
+            "True"
+        } else {
+            "False"
+        };
+        let pod = json!({"metadata": {"creationTimestamp": time(0).to_string()},
+            "spec": {"containers": [{"name": "krake-pause"}]},
+            "status": {"containerStatuses": [state("db", other), state("krake-pause", own)],
+                "conditions": [{"type": "Ready", "status": is_ready, "lastTransitionTime": time(0).to_string()}]}});
+        let verdict = format!("{:?}", sidecar::judge(&[pod], is_trial, time(now)));
+        assert!(verdict.contains(expected), "{own} {other} {now}: {verdict}");
+    }
 }

@@ -229,3 +229,44 @@ fn the_first_capture_after_a_move_is_judged_by_what_has_arrived() {
         assert_eq!(status.alarm.is_some(), is_lost, "{later}");
     }
 }
+
+#[test]
+fn each_snapshot_is_captured_once_and_an_emptied_one_never() {
+    for is_copied in [false, true] {
+        let mut parts = Part::standbys::<1>();
+        // A clone gets a new sender. Some storage also creates all files again.
+        let mut snapshot = |steps: &str, restarts: bool| {
+            let sender = &mut parts[0].sender;
+            sender.mover = None;
+            sender
+                .order
+                .starts
+                .get_or_insert_default()
+                .extend(restarts.then(now));
+            change(&sender.volume, steps);
+            (sender.order.snapshot, sender.order.followers) = (Some(now()), None);
+            if is_copied {
+                change(&sender.volume, "");
+                let mut copy = std::process::Command::new("sh");
+                copy.args(["-c", "cp -a $0 $0. && rm -r $0 && mv $0. $0"]);
+                assert!(copy.arg(&sender.volume).status().unwrap().success());
+            }
+            sender.restart();
+            sender.begin(Task::Refresh);
+            let status = sender.until(|one| one.is_done || one.alarm.is_some());
+            let is_captured = status.snapshot == capture_of(&parts);
+            assert_eq!(is_captured, status.alarm.is_none(), "{status:?}");
+            (is_captured, status.progress)
+        };
+        let small = Vec::from_iter((0..20).map(|number| format!("pg/global/{number}=10")));
+        let all = format!("{POSTGRES} {}", small.join(" "));
+        assert!(snapshot(&all, false).0);
+        let (is_captured, progress) = snapshot("pg/base/1=9000", true);
+        assert!(is_captured && progress.passes == 1, "{progress:?}");
+        assert!(progress.sent_bytes < 30_000, "{progress:?}");
+        // Without times of creation, only another second of modification shows a new file.
+        let due = now().plus_millis(1100);
+        until(now, |now| *now > due);
+        assert!(!snapshot(&format!("-pg {all}"), true).0);
+    }
+}

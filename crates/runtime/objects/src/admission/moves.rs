@@ -70,8 +70,11 @@ pub(crate) fn check_level(
         let key = keys.find(|key| entry.get(key).is_some())?;
         Some((format!("spec.expose[{at}].{key}"), Feature::Https))
     });
+    let cold =
+        transfers::cold_field(object).map(|field| (field.to_owned(), Feature::ColdTransfers));
     let mut used = of_data
         .into_iter()
+        .chain(cold)
         .chain(field)
         .chain(machine)
         .chain(ready_port)

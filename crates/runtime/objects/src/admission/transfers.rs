@@ -34,6 +34,16 @@ pub(super) fn used_field(object: &Value) -> Option<&'static str> {
         .find_map(|(field, is_used)| is_used.then_some(field))
 }
 
+/// The same for [`krake_node_catalog::level::Feature::ColdTransfers`].
+pub(super) fn cold_field(object: &Value) -> Option<&'static str> {
+    let spec = &object["spec"];
+    let is_once = || copying::mounted_once(manifests_of(object)).is_some();
+    match spec["migration"].get("copyAfterStop") {
+        Some(_) => Some("spec.migration.copyAfterStop"),
+        None => (spec.get("standby").is_some() && is_once()).then_some("spec.standby"),
+    }
+}
+
 /// Why the volumes of an Application cannot be copied to any site.
 pub fn obstacle(object: &Value, status: &ApplicationStatus) -> Option<String> {
     if object["spec"]["migration"]["data"] == "never" {
@@ -42,7 +52,16 @@ pub fn obstacle(object: &Value, status: &ApplicationStatus) -> Option<String> {
     if status.sites.is_some() {
         return Some("it runs at several sites, each of which has data of its own".to_owned());
     }
-    copying::obstacle(manifests_of(object), &status.claims)
+    let manifests = manifests_of(object);
+    let has_consent = object["spec"]["migration"]["copyAfterStop"] == true;
+    copying::obstacle(manifests, &status.claims).or_else(|| {
+        let why = copying::mounted_once(manifests).filter(|_| !has_consent)?;
+        let (namespace, name) = super::plain::names(object);
+        let patch = r#"{"spec":{"migration":{"copyAfterStop":true}}}"#;
+        Some(format!(
+            "{why} (kubectl patch application {name} -n {namespace} --type merge -p '{patch}')"
+        ))
+    })
 }
 
 /// Why a new pin to another site cannot have the word `copy` or `standby`.
@@ -125,8 +144,9 @@ pub fn of_move(object: &Value, status: &ApplicationStatus, from: &str, to: &str)
         |word| word == "copy",
     );
     (copies && !status.claims.is_empty()).then(|| format!(
-        "the move copies its volumes ({}) from {from} to {to}. It stops for the last pass, and restarts there",
-        volume_size(object, status)
+        "the move copies its volumes ({}) from {from} to {to}. It stops for {}, and restarts there",
+        volume_size(object, status),
+        if object["spec"]["migration"]["copyAfterStop"] == true { "the whole copy" } else { "the last pass" }
     ))
 }
 
@@ -142,11 +162,11 @@ pub(super) fn warning(
             "spec.standby has no effect until a manifest creates a claim".to_owned()
         }
         (false, true) => format!(
-            "spec.standby copies the volumes ({}) to a second site. It adds a sidecar to the pods that write them, shares the process namespace in each of those, and restarts the pods once if they run already",
+            "spec.standby copies the volumes ({}) to a second site. Unless its site takes snapshots of them, it adds a sidecar to the pods that write them, shares the process namespace in each of those, and restarts the pods once if they run already",
             volume_size(object, status)
         ),
         (true, false) if old.is_some_and(loss::looks_lost) => "its data looks lost, so the copy at the second site becomes kept volumes".to_owned(),
-        (true, false) => "without spec.standby, the copy at the second site is given up, and the pods restart once to drop their sidecar".to_owned(),
+        (true, false) => "without spec.standby, the copy at the second site is given up, and pods with its sidecar restart once to drop that".to_owned(),
         _ => return None,
     })
 }

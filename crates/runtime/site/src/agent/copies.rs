@@ -398,6 +398,8 @@ impl Copies {
             .ok()
             .and_then(|(_, observed)| observed.as_ref());
         let obeyed = self.context.ledger.get(&uid);
+        let width = self.capacity.width_of(backend, &run.assignment);
+        backend.machine(uid, |machine| machine.widen(width));
         let machine = backend.machine(uid, |machine| *machine);
         let state = machine.classify(&mut run, obeyed.as_ref(), &answer);
         if state == State::Stranded {
@@ -478,6 +480,7 @@ impl Copies {
                     exclusive,
                     pause_token: run.has_standby.then(|| self.movers.pause_token(uid)),
                     is_copied: run.is_copied,
+                    width: self.capacity.width_of(backend, assignment),
                     holds_runs: run.holds_runs,
                     is_sealed: self.context.federation.seals.get(&app.namespace).is_some(),
                     earlier_uses: self.context.earlier_uses(app, &assignment.manifests),

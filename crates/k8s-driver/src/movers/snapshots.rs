@@ -1,0 +1,132 @@
+//! The snapshot and the clone from which a standby is refreshed, and when a refresh begins and ends.
+
+use std::time::{Duration, Instant};
+
+use krake_model::Timestamp;
+use krake_mover::control::{Order, Status};
+use krake_workload::data::CLAIM;
+use krake_workload::requests::amounts;
+use serde_json::{Value, json};
+
+use super::claims::quantity;
+use super::name_of;
+use super::volumes::bytes_of;
+
+pub(crate) const GROUP: &str = "snapshot.storage.k8s.io";
+pub(crate) const SNAPSHOT: (&str, &str) = ("snapshot.storage.k8s.io/v1", "VolumeSnapshot");
+pub(crate) const CLASS: (&str, &str) = (SNAPSHOT.0, "VolumeSnapshotClass");
+/// How long a sender's problem lasts before it is reported. After twice that time, or the interval of
+/// refreshes, the next snapshot is tried.
+const TROUBLE_MIN: Duration = Duration::from_secs(10);
+
+/// A VolumeSnapshotClass that the site can use.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Class {
+    pub(crate) name: String,
+    /// Its CSI driver.
+    pub(crate) driver: String,
+}
+
+impl Class {
+    /// Reads the object. The error says why it cannot be used.
+    pub(crate) fn read(class: &Value) -> Result<Self, &'static str> {
+        let own = Self {
+            name: name_of(class).to_owned(),
+            driver: class["driver"].as_str().unwrap_or_default().to_owned(),
+        };
+        let why = "has `deletionPolicy: Retain`, so each refresh would leave a snapshot behind";
+        (class["deletionPolicy"] == "Delete")
+            .then_some(own)
+            .ok_or(why)
+    }
+
+    /// Whether its driver has provisioned a claim.
+    pub(crate) fn serves(&self, claim: &Value) -> bool {
+        let annotations = &claim["metadata"]["annotations"];
+        ["volume", "volume.beta"].iter().any(|prefix| {
+            annotations[format!("{prefix}.kubernetes.io/storage-provisioner")] == self.driver
+        })
+    }
+
+    pub(crate) fn snapshot(&self, name: &str, claim: &Value) -> Value {
+        json!({"apiVersion": SNAPSHOT.0, "kind": SNAPSHOT.1, "metadata": {"name": name},
+            "spec": {"volumeSnapshotClassName": self.name,
+                "source": {"persistentVolumeClaimName": name_of(claim)}}})
+    }
+}
+
+/// The claim for the clone of a snapshot. It has the snapshot's name.
+pub(crate) fn clone_of(snapshot: &Value, claim: &Value) -> Value {
+    let restored = json!({"storage": snapshot["status"]["restoreSize"]});
+    let restored = amounts(Some(&restored)).get("storage").copied();
+    let (name, bytes) = (
+        name_of(snapshot),
+        bytes_of(claim).max(restored.unwrap_or(0)),
+    );
+    json!({"apiVersion": "v1", "kind": CLAIM, "metadata": {"name": name}, "spec": {
+        "accessModes": claim["spec"]["accessModes"],
+        "storageClassName": claim["spec"]["storageClassName"],
+        "resources": {"requests": {"storage": quantity(bytes)}},
+        "dataSource": {"apiGroup": GROUP, "kind": SNAPSHOT.1, "name": name}}})
+}
+
+/// Whether a claim of a transfer is a clone. Received claims have no source.
+pub(crate) fn is_clone(claim: &Value) -> bool {
+    claim["spec"]["dataSource"]["kind"] == SNAPSHOT.1
+}
+
+/// What the driver remembers of the refreshes of one standby. Without it, one is due at once.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Refreshes {
+    /// The last result of a sender. Before there is one, its last answer.
+    pub(crate) status: Option<Status>,
+    /// When the last refresh ended, how long it took, and the order of its sender.
+    ended: Option<(Instant, Duration, Order)>,
+    troubled_since: Option<Instant>,
+}
+
+fn interval(order: &Order) -> Duration {
+    Duration::from_millis(order.refresh.map_or(0, |one| one.every_millis))
+}
+
+impl Refreshes {
+    /// Whether the next snapshot is due. A restart of the application may have emptied its disk, and
+    /// the user waits for the refresh after a confirmation.
+    pub(crate) fn is_due(&self, order: &Order, now: Instant) -> bool {
+        let news = |order: &Order| {
+            let start: Option<Timestamp> = order.starts.iter().flatten().last().copied();
+            (
+                start,
+                order.alarm.as_ref().is_some_and(|one| one.is_accepted),
+            )
+        };
+        self.ended.as_ref().is_none_or(|(at, took, before)| {
+            let (every, (old, new)) = (interval(order), (news(before), news(order)));
+            let rest = every.saturating_sub(*took).max(every / 4);
+            now - *at >= rest || new.0 > old.0 || new.1 && !old.1
+        })
+    }
+
+    /// Takes a sender's answer. Returns whether its snapshot has served, or will not.
+    pub(crate) fn is_over(&mut self, status: &Status, order: &Order, now: Instant) -> bool {
+        let problem = status.problem.as_ref();
+        self.troubled_since = problem.map(|_| self.troubled_since.unwrap_or(now));
+        let has_lasted = |time| self.troubled_since.is_some_and(|since| now - since > time);
+        // The gateway needs a moment to let a new sender in.
+        let counts = problem.is_some_and(|one| one.is_permanent || has_lasted(TROUBLE_MIN));
+        let is_first = problem.is_none()
+            && self
+                .status
+                .iter()
+                .all(|last| last.progress.passes == 0 && last.problem.is_none());
+        if status.is_done || counts || is_first {
+            self.status = Some(status.clone());
+        }
+        status.is_done || has_lasted(interval(order).max(2 * TROUBLE_MIN))
+    }
+
+    /// Notes the end of a refresh.
+    pub(crate) fn end(&mut self, order: &Order, took: Duration, now: Instant) {
+        (self.ended, self.troubled_since) = (Some((now, took, order.clone())), None);
+    }
+}

@@ -69,7 +69,8 @@ lint_scripts() {
   ruff check --no-cache --isolated --select E,F --line-length 100 testnet/src/openstack
   mypy --cache-dir "$cache/mypy-cache" --disallow-untyped-defs --ignore-missing-imports \
     --disable-error-code import-untyped testnet/src/openstack
-  for module in testnet/vsphere tests/system/https/programs crates/api/kube-api/generate; do
+  for module in testnet/vsphere tests/system/{data/storage,https/programs} \
+    crates/api/kube-api/generate; do
     CGO_ENABLED=0 go -C "$module" vet -trimpath .
   done
 }

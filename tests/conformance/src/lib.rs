@@ -79,6 +79,7 @@ pub fn workload(name: &str, components: Vec<Value>) -> Workload {
         is_sealed: false,
         earlier_uses: Vec::new(),
         at_once: None,
+        width: None,
     }
 }
 

@@ -75,6 +75,7 @@ impl Site {
             is_sealed: false,
             earlier_uses: Vec::new(),
             at_once: None,
+            width: None,
         }
     }
 

@@ -5,8 +5,11 @@ mod charts;
 mod continuity;
 mod database;
 mod handover;
+mod movers;
 mod recovery;
 mod sealed;
+mod snapshots;
+mod storage;
 mod victims;
 
 use std::path::PathBuf;
@@ -23,6 +26,11 @@ const SOON: Duration = Duration::from_secs(180);
 const FIRST: &str = "stockholm";
 /// One testnet runs at a time, because another suite may share the machine.
 static MACHINE: Mutex<()> = Mutex::new(());
+
+/// The scale of pgbench for a database of any size. Each unit takes 15 MB.
+fn scale() -> u32 {
+    std::env::var("KRAKE_SCALE").map_or(1, |scale| scale.parse().unwrap())
+}
 
 /// An application of a testnet. A failing test shows its status.
 struct App<'a> {
@@ -41,7 +49,7 @@ impl App<'_> {
     fn until(&self, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
         let app = ["applications", self.name, "-n", self.namespace];
         let what = format!("{} {what}", self.name);
-        node(self.net).watch(&app, &what, SOON, |mut app| {
+        node(self.net).watch(&app, &what, SOON * (1 + scale() / 100), |mut app| {
             Some(app["status"].take()).filter(&holds)
         })
     }

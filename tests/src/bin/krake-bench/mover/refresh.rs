@@ -2,18 +2,22 @@
 
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::time::UNIX_EPOCH;
 
+use krake_model::Timestamp;
 use krake_model::transfer::Refresh;
 use krake_mover::control::{Task, common_capture, token_digest};
 use krake_mover::pause::{Processes, Sidecar};
 use krake_testnet::packages::output_of;
 use krake_tests::wait_for;
-use nix::sys::signal::Signal;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
 use super::Setup;
 use super::tools::{Movers, Rsync, Running, Volumes, gateways, unprivileged};
 use crate::LIMIT;
 use crate::gateway::network::NEAR;
+use crate::gateway::proxies::Pair;
 
 const REFRESHES: u32 = 2;
 /// A fixed rate gives each interval the same changes, whichever program runs in it.
@@ -43,6 +47,38 @@ fn family(parent: u32) -> Vec<u32> {
         status.is_ok_and(|status| status.contains(&format!("\nPPid:\t{parent}\n")))
     };
     all.filter(is_child).chain([parent]).collect()
+}
+
+/// A copy of the volume, with its time. The server with this `pid` stands still meanwhile.
+fn snapshot(from: &Volumes, pid: u32) -> (Volumes, Timestamp) {
+    let signal = |signal| {
+        family(pid)
+            .into_iter()
+            .for_each(|one| _ = kill(Pid::from_raw(one as i32), signal))
+    };
+    signal(Signal::SIGSTOP);
+    let (clone, at) = (Volumes::new(), UNIX_EPOCH.elapsed().unwrap().as_millis());
+    let paths = [from.data(), clone.data()];
+    output_of(Command::new("cp").arg("-aT").args(paths)).unwrap();
+    signal(Signal::SIGCONT);
+    (clone, Timestamp::from_millis(at as i64))
+}
+
+/// The mean megabytes of a refresh from each snapshot but the first. Each gets a new sender.
+fn from_snapshots(setup: &Setup, gateways: &Pair, snapshots: Vec<(Volumes, Timestamp)>) -> f64 {
+    let standby = Volumes::new();
+    let sent = snapshots.into_iter().map(|(clone, at)| {
+        let mut movers = Movers::start(&setup.node, gateways, &clone, &standby);
+        movers.order.task = Task::Refresh;
+        movers.order.refresh = Some(Refresh {
+            every_millis: setup.flags.load_seconds * 1000,
+            max_pause_millis: 0,
+        });
+        movers.order.snapshot = Some(at);
+        let [sender, _] = movers.until(|[sender, _]| sender.is_done);
+        sender.progress.sent_bytes
+    });
+    Vec::from_iter(sent)[1..].iter().sum::<u64>() as f64 / 1e6 / f64::from(REFRESHES)
 }
 
 pub async fn run(setup: &Setup) {
@@ -91,12 +127,14 @@ pub async fn run(setup: &Setup) {
     movers.order.pause_token = Some("bench".to_owned());
     let mut last = movers.until(|[sender, _]| sender.is_done);
     rsync_twice(&from);
+    let mut snapshots = vec![snapshot(&from, pid)];
 
-    // All three copies are equal now, and rsync runs right after each capture.
+    // All copies are equal now. A snapshot and rsync follow each capture at once.
     let mut load = Running::start(program("pgbench").args(LOAD));
     let (before, mut plain, mut compressed) = (last[0].progress.sent_bytes, 0, 0);
     for _ in 0..REFRESHES {
         last = movers.until(|now| common_capture(now) > common_capture(&last));
+        snapshots.push(snapshot(&from, pid));
         let bytes = rsync_twice(&from);
         (plain, compressed) = (plain + bytes[0], compressed + bytes[1]);
     }
@@ -111,6 +149,12 @@ pub async fn run(setup: &Setup) {
         own / compressed
     );
     drop((load, movers, sidecar));
+
+    let of_snapshots = from_snapshots(setup, &gateways, snapshots);
+    println!(
+        "| the same from a snapshot | {of_snapshots:.1} MB | with a pause {own:.1} MB | {:.2} of its bytes (goal: at most 1.1) |",
+        of_snapshots / own
+    );
     krake_tests::signal(pid, Signal::SIGQUIT);
     server.0.wait().unwrap();
 }

@@ -251,6 +251,7 @@ fn a_copy_after_the_stop_may_take_long_while_it_makes_progress() {
         assert_eq!(play.stage(), Some(Stage::Final));
     }
     play.pass(181_000);
+    play.show();
     assert_eq!(play.stage(), Some(Stage::Precopy));
 }
 

@@ -183,7 +183,7 @@ fn movers_with_different_secrets_do_not_talk() {
 
 #[test]
 fn lack_of_room_or_rights_is_permanent_and_names_a_remedy() {
-    for (number, remedy) in [(Errno::NOSPC, "more storage"), (Errno::PERM, "as root")] {
+    for (number, remedy) in [(Errno::NOSPC, "more storage"), (Errno::PERM, "runAsUser")] {
         for error in [
             anyhow::Error::new(number),
             std::io::Error::from(number).into(),

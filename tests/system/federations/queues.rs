@@ -68,7 +68,10 @@ fn a_large_job_gets_freed_capacity_reserved_before_small_ones() {
     let net = &testnet("--sites=1");
     create(net, "default", "first", 4);
     settled(net, 4, 0);
-    succeeded(&node(net).apply(&job("default", "huge", 5)));
+    let mut huge = job("default", "huge", 1);
+    let pod = &mut huge["spec"]["source"]["manifests"][0]["spec"]["template"]["spec"];
+    pod["containers"][0]["resources"]["requests"]["cpu"] = "10".into();
+    succeeded(&node(net).apply(&huge));
     succeeded(&node(net).apply(&job("default", "large", 3)));
     create(net, "default", "small", 3);
     says(net, "huge", "no site could run it");

@@ -40,7 +40,7 @@ pub(crate) fn hash(bytes: &[u8]) -> Hash {
 }
 
 /// The bytes that the hashes of so many bytes take.
-fn hashes_length(size: u64) -> u64 {
+pub(crate) fn hashes_length(size: u64) -> u64 {
     size.div_ceil(BLOCK as u64) * size_of::<Hash>() as u64
 }
 
@@ -129,12 +129,12 @@ impl Index {
     /// The hashes of the chunk at an offset, as far as the file goes.
     pub fn hashes(&self, entry: &Entry, offset: u64) -> Result<Vec<Hash>> {
         let bytes = entry.size().saturating_sub(offset).min(CHUNK) as usize;
-        let mut hashes = vec![ZEROS; bytes.div_ceil(BLOCK)];
-        read_padded(
-            &self.hashes,
-            hashes.as_flattened_mut(),
-            entry.hashes + hashes_length(offset),
-        )?;
+        self.hashes_at(entry.hashes + hashes_length(offset), bytes.div_ceil(BLOCK))
+    }
+
+    pub fn hashes_at(&self, position: u64, count: usize) -> Result<Vec<Hash>> {
+        let mut hashes = vec![ZEROS; count];
+        read_padded(&self.hashes, hashes.as_flattened_mut(), position)?;
         Ok(hashes)
     }
 
@@ -148,10 +148,12 @@ impl Index {
         })
     }
 
-    pub fn export(&self, mut take: impl FnMut(Item) -> Result<()>) -> Result<()> {
+    /// Leaves out the hashes of files with more than `largest` bytes.
+    pub fn export(&self, largest: u64, mut take: impl FnMut(Item) -> Result<()>) -> Result<()> {
         let mut entries = self.entries()?;
         while let Some(entry) = entries.next_if(|_| true)? {
-            for offset in (0..entry.size()).step_by(CHUNK as usize) {
+            let size = Some(entry.size()).filter(|size| *size <= largest);
+            for offset in (0..size.unwrap_or(0)).step_by(CHUNK as usize) {
                 let hashes = self.hashes(&entry, offset)?;
                 if hashes.iter().any(|hash| *hash != ZEROS) {
                     take(Item::Hashes(offset, hashes.into_flattened().into()))?;
@@ -166,7 +168,7 @@ impl Index {
     pub fn compact(&mut self) -> Result<()> {
         if self.end > 2 * self.used + MIN_GARBAGE {
             let mut builder = Builder::new(&self.scratch)?;
-            self.export(|item| builder.import(item))?;
+            self.export(MAX_SIZE, |item| builder.import(item))?;
             *self = builder.finish()?;
         }
         Ok(())
@@ -220,9 +222,18 @@ impl Builder {
 
     /// Stores the hashes of a chunk of the entry that is added next.
     pub fn add_hashes(&mut self, offset: u64, hashes: &[u8]) -> Result<()> {
+        self.put_hashes(self.end + hashes_length(offset), hashes)
+    }
+
+    pub fn put_hashes(&mut self, position: u64, hashes: &[u8]) -> Result<()> {
         self.hashes
-            .write_all_at(hashes, self.end + hashes_length(offset))
+            .write_all_at(hashes, position)
             .context(CANNOT_WRITE)
+    }
+
+    /// The position of the hashes of the entry that is added next.
+    pub const fn position(&self) -> u64 {
+        self.end
     }
 
     pub fn add(&mut self, mut entry: Entry) -> Result<()> {

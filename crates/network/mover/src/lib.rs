@@ -4,7 +4,8 @@
 //! streams the changes over a `link`. The `receiver` checks them, and `apply` writes them. The
 //! changes to a standby first go to the journal of their `volume`. The `leader` decides when the
 //! senders make a pass, and when the sidecars [`pause`] the application. No capture of an `emptied`
-//! volume replaces a standby. A receiver that is not root gets files with other `owners`.
+//! volume replaces a standby. A receiver that is not root gets files with other `owners`. The sender
+//! of a snapshot compares large files by `prefixes`.
 
 mod apply;
 mod change;
@@ -16,6 +17,7 @@ mod leader;
 mod link;
 mod owners;
 pub mod pause;
+mod prefixes;
 mod problem;
 mod processes;
 mod receiver;

@@ -10,12 +10,13 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use krake_model::Timestamp;
 
-use crate::change::{Change, Position};
+use crate::change::{Change, MAX_SIZE, Position};
 use crate::control::{FENCE, Task};
 use crate::files::Tree;
 use crate::index::{self, Hash, Index};
 use crate::link::{Link, Sockets};
 use crate::owners::{self, Owners};
+use crate::prefixes::LARGE;
 use crate::problem::{self, permanent};
 use crate::scan::{self, Sink};
 use crate::shared::{Shared, TICK};
@@ -58,7 +59,7 @@ struct Session {
 
 /// Counts the bytes that a scan compares. The sender's numbers stand still in that time, which is
 /// long for a large volume.
-struct Counter<'a>(&'a Shared, Arc<Sockets>);
+pub(crate) struct Counter<'a>(pub &'a Shared, pub Arc<Sockets>);
 
 impl Sink for Counter<'_> {
     fn ignores_changes(&self) -> bool {
@@ -200,6 +201,9 @@ impl Receiver {
                         },
                     )?;
                 }
+                Request::Compare(question) => {
+                    link.send(&Reply::Compared(question.answer(&self.index)?))?;
+                }
                 request => {
                     ensure!(
                         session.intake.is_none(),
@@ -245,8 +249,9 @@ impl Receiver {
                 self.settle(at)?;
                 session.is_settled = true;
             }
-            Request::List if session.is_settled => {
-                self.list(session, link)?;
+            Request::List | Request::ListBriefly if session.is_settled => {
+                let is_brief = request == Request::ListBriefly;
+                self.list(session, link, if is_brief { LARGE } else { MAX_SIZE })?;
                 session.is_listed = true;
             }
             Request::End if session.is_settled => {
@@ -311,7 +316,7 @@ impl Receiver {
         Ok(())
     }
 
-    fn list(&mut self, session: &mut Session, link: &mut Link) -> Result<()> {
+    fn list(&mut self, session: &mut Session, link: &mut Link, largest: u64) -> Result<()> {
         for volume in &self.volumes {
             let Some(file) = volume.abandon_journal()?.map(Arc::new) else {
                 continue;
@@ -338,7 +343,7 @@ impl Receiver {
         }
         self.scan(link)?;
         self.index
-            .export(|item| wire::write(link, &Reply::Item(item)))
+            .export(largest, |item| wire::write(link, &Reply::Item(item)))
     }
 
     fn take(&mut self, session: &mut Session, change: &Change) -> Result<()> {

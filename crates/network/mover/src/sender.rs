@@ -18,8 +18,9 @@ use crate::index::{self, Builder, Hash, Index, Item};
 use crate::link::{Link, Purpose};
 use crate::owners::{self, Owners};
 use crate::pause;
+use crate::prefixes::{Answer, LARGE, Pair, Question};
 use crate::problem::Judged;
-use crate::receiver::MAX_REMAINS;
+use crate::receiver::{Counter, MAX_REMAINS};
 use crate::scan::{self, Findings, Sink};
 use crate::shared::{Shared, TICK};
 use crate::wire::{self, Holdings, Reply, Request};
@@ -72,6 +73,7 @@ pub(crate) struct Sender {
     index: Index,
     session: Option<Session>,
     is_measured: bool,
+    has_listed: bool,
     guard: Guard,
     /// How long the last pass has read. A pause reads the same files, if they keep changing.
     reading: Duration,
@@ -112,6 +114,14 @@ impl Session {
         }
         self.holdings = holdings;
         Ok(())
+    }
+
+    fn compare(&mut self, question: Question) -> Result<Answer> {
+        self.link.send(&Request::Compare(question))?;
+        match self.reply()? {
+            Reply::Compared(answer) => Ok(answer),
+            _ => bail!("the receiver's reply is out of order"),
+        }
     }
 
     fn send(&mut self, change: Change) -> Result<()> {
@@ -168,6 +178,7 @@ impl Sender {
             index,
             session: None,
             is_measured: false,
+            has_listed: false,
             guard: Guard::default(),
             reading: Duration::ZERO,
             too_long: None,
@@ -332,9 +343,19 @@ impl Sender {
 
     /// Takes the receiver's index. Files that the old one shows as equal need not be read again.
     fn list(&mut self, session: &mut Session) -> Result<()> {
-        session.link.send(&Request::List)?;
+        // Only the first attempt is brief, because an older receiver fails it.
+        let is_brief = !std::mem::replace(&mut self.has_listed, true)
+            && session.holdings.committed.is_some()
+            && self.shared.order().is_some_and(|it| it.snapshot.is_some());
+        if is_brief {
+            let mut counter = Counter(&self.shared, session.link.sockets());
+            self.index = scan::scan(&self.tree, &self.index, scan::horizon(), &mut counter)?.0;
+            session.link.send(&Request::ListBriefly)?;
+        } else {
+            session.link.send(&Request::List)?;
+        }
         let (mut new, mut known) = (Builder::new(&self.index.scratch)?, self.index.entries()?);
-        let mut owners = Owners::default();
+        let (mut owners, mut large) = (Owners::default(), Vec::new());
         loop {
             match session.reply()? {
                 Reply::Has(hash) if owners.take(hash) => {}
@@ -345,6 +366,13 @@ impl Sender {
                 Reply::Item(Item::Entry(mut entry)) => {
                     while known.next_if(|path| *path < *entry.path)?.is_some() {}
                     let own = known.next_if(|path| path == entry.path)?;
+                    if let Some(own) = own.as_ref().filter(|_| is_brief && entry.size() > LARGE) {
+                        large.push(Pair {
+                            own: own.clone(),
+                            listed: entry.clone(),
+                            position: new.position(),
+                        });
+                    }
                     let own = own.filter(|own| index::is_same(Some(own), &entry));
                     (entry.stamp, entry.is_settled) = own
                         .map(|own| (own.stamp, own.is_settled))
@@ -352,8 +380,14 @@ impl Sender {
                     new.import(Item::Entry(entry))?;
                 }
                 Reply::Item(hashes) => new.import(hashes)?,
-                Reply::Done(_) | Reply::Failed(_) => break,
+                Reply::Done(_) => break,
+                Reply::Failed(_) | Reply::Compared(_) => {
+                    bail!("the receiver's reply is out of order")
+                }
             }
+        }
+        for pair in large {
+            pair.complete(&self.index, &mut new, |question| session.compare(question))?;
         }
         (self.index, self.tree.owners) = (new.finish()?, owners);
         self.guard.standby = Some(self.index.listing()?);

@@ -10,13 +10,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::change::Change;
 use crate::index::{Hash, Item};
+use crate::prefixes::{Answer, Question};
 
 /// The longest message in bytes. It has room for a chunk of a file, or for all its attributes.
 const MAX_MESSAGE: usize = 2 << 20;
 /// The longest line of JSON in bytes. It has room for the addresses of thousands of pods.
 const MAX_LINE: u64 = 256 << 10;
 
-/// From a sender to its receiver. All but `Change` and `Again` end with [`Reply::Done`].
+/// From a sender to its receiver. All but `Change`, `Again` and `Compare` end with [`Reply::Done`].
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Request {
     /// Checks that both ends have the same idea of the transfer, and touches nothing.
@@ -45,6 +46,9 @@ pub(crate) enum Request {
     Verify(Hash),
     /// Ends the last pass of this stop, once the receiver has the same order.
     Finish(u32),
+    /// As `List`, without the hashes of large files. Movers up to version 0.6 close the link.
+    ListBriefly,
+    Compare(Question),
 }
 
 /// From a receiver to its sender.
@@ -56,6 +60,7 @@ pub(crate) enum Reply {
     Has(Hash),
     /// May come at any time, and is the last reply.
     Failed(Problem),
+    Compared(Answer),
 }
 
 /// What a receiver has.

@@ -4,6 +4,7 @@ use super::*;
 use crate::change::Change;
 use crate::files::{Meta, RECORDS};
 use crate::index::{Entry, Item, Kind, Stamp};
+use crate::prefixes::{Answer, Block, Question};
 use crate::sender::{Outcome, Step};
 use crate::wire::{self, Holdings, Reply, Request};
 
@@ -118,6 +119,24 @@ fn the_messages_of_version_1_keep_their_bytes() {
     assert_encodes(
         (requests, replies, steps, Outcome::default()),
         "7f00000000010176010100020302016e0401020202020202020202020202020202020506020103070404040404040404040404040404040408050000010101000301680101017001013ae7d805f6789a6402acb70ad4096a85000000000000000000000102020404040404040404040404040404040400020301050802000000000000",
+    );
+}
+
+#[test]
+fn the_comparison_of_prefixes_keeps_its_bytes() {
+    let question = Question {
+        position: 1,
+        width: 2,
+        prefixes: "ab".into(),
+    };
+    let answer = Answer {
+        blocks: vec![Block::Same, Block::Other, Block::Hole],
+        digest: [4; 16],
+    };
+    let requests = [Request::ListBriefly, Request::Compare(question)];
+    assert_encodes(
+        (requests, Reply::Compared(answer)),
+        "1c000000090a0102026162040300010204040404040404040404040404040404",
     );
 }
 

@@ -167,3 +167,38 @@ fn a_volume_that_is_newer_than_the_capture_is_promoted_empty() {
     parts[0].assert_equal();
     assert_eq!(fs::read_dir(to).unwrap().count(), 0);
 }
+
+#[test]
+fn a_snapshot_sends_the_changes_of_large_files_and_little_of_their_index() {
+    use std::os::unix::fs::FileExt as _;
+
+    let mut parts = Part::standbys::<1>();
+    let names = ["same", "changed", "shorter", "longer", "sparse", "gone"];
+    let paths = names.map(|name| parts[0].sender.volume.join(name));
+    for (path, seed) in paths.iter().zip(0..) {
+        fs::write(path, noise(seed, 5 << 20)).unwrap();
+    }
+    let [_, changed, shorter, longer, sparse, _] = paths
+        .each_ref()
+        .map(|path| fs::File::options().write(true).open(path).unwrap());
+    sparse.write_all_at(b"far", 70 << 20).unwrap();
+    let mut snapshot = || {
+        let sender = &mut parts[0].sender;
+        sender.restart();
+        (sender.order.snapshot, sender.order.followers) = (Some(now()), None);
+        let sent = sender.complete(Task::Refresh).progress.sent_bytes;
+        parts[0].assert_equal();
+        sent
+    };
+    snapshot();
+    for offset in (0..5 << 20).step_by(256 << 10) {
+        changed.write_all_at(&[7; 8192], offset).unwrap();
+    }
+    changed.write_all_at(&[0; 8192], 8192).unwrap();
+    shorter.set_len((4 << 20) + 100).unwrap();
+    longer.write_all_at(b"more", 6 << 20).unwrap();
+    sparse.write_all_at(b"hole", 65 << 20).unwrap();
+    fs::remove_file(&paths[5]).unwrap();
+    let sent = snapshot();
+    assert!(sent < 15_000, "{sent}; the index alone has 61,000 bytes");
+}

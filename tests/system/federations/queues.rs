@@ -150,3 +150,42 @@ fn a_preempted_job_gets_an_event_and_waits_again() {
     node(net).delete(&["jobs", "urgent"]);
     runs.until(2, SOON, |run| run.name == "low");
 }
+
+#[test]
+fn a_resumed_job_waits_behind_a_namespace_with_a_smaller_share() {
+    let net = &testnet("--sites=1");
+    let runs = krake_tests::jobs::Runs::record(net);
+    let plain = |name| krake_tests::jobs::job("default", name, 4000, Duration::from_secs(3600));
+    let suspend = |is_suspended: bool| {
+        let mut job = plain("paused");
+        job["spec"]["suspend"] = is_suspended.into();
+        succeeded(&node(net).apply(&job));
+    };
+    let start = |name| {
+        succeeded(&node(net).apply(&plain(name)));
+        runs.until(1, SOON, |run| run.name == name);
+    };
+    start("paused");
+    suspend(true);
+    start("first");
+    start("second");
+    suspend(false);
+    let waits = || {
+        wait_for("the Job says that it waits", SOON, || {
+            let why = succeeded(&ctl(net, "why job paused"));
+            why.contains("waits in the site's queue").then_some(())
+        });
+    };
+    waits();
+    net.run(&["chaos", "kill", "dresden", "--node-only"]);
+    net.run(&["chaos", "restart", "dresden"]);
+    succeeded(&node(net).apply(&job("lab", "young", 2)));
+    wait_for("the other namespace waits", SOON, || {
+        (states(net)[1] == ["young"]).then_some(())
+    });
+    node(net).delete(&["jobs", "first"]);
+    runs.until(1, SOON, |run| run.name == "young");
+    waits();
+    node(net).delete(&["jobs", "second"]);
+    runs.until(2, SOON, |run| run.name == "paused");
+}

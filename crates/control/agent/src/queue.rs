@@ -75,6 +75,8 @@ struct Entry {
     /// When it first was at the head of the queue. Shares change with each start and end, so it
     /// need not stay there.
     head_since: Option<Timestamp>,
+    /// When it last was there.
+    head_at: Timestamp,
     /// How many of its reservations have expired.
     expiries: u32,
     ahead: u32,
@@ -123,6 +125,8 @@ pub struct Queue {
     reserved: Option<(AppUid, Timestamp)>,
     /// The usage at the last round.
     usage: Usage,
+    /// What was free after it.
+    left: Amounts,
     news: Vec<News>,
 }
 
@@ -141,6 +145,18 @@ impl Queue {
     pub fn is_preempting(&self, uid: &AppUid) -> bool {
         let entry = self.entries.get(uid);
         entry.is_some_and(|entry| matches!(entry.state, State::Preempting(..)))
+    }
+
+    /// Whether free capacity is promised to the ticket of an application.
+    pub fn is_called(&self, uid: &AppUid) -> bool {
+        let entry = self.entries.get(uid);
+        entry.is_some_and(|entry| matches!(entry.state, State::Called(_)))
+    }
+
+    /// Whether more of something is free than the last round has left.
+    pub fn has_gained(&self, free: &Amounts) -> bool {
+        let left = |name| self.left.get(name).copied().unwrap_or(0);
+        free.iter().any(|(name, free)| *free > left(name))
     }
 
     /// The Jobs that have been preempted, and may still have pods.
@@ -181,7 +197,7 @@ impl Queue {
         }
         self.reserved
             .take_if(|(uid, _)| *uid == ticket.uid && !ticket.may_reserve);
-        self.standing(&ticket.uid)
+        self.standing(&ticket.uid, now)
     }
 
     /// The prospect of a new ticket, if the queue has one like it.
@@ -228,13 +244,14 @@ impl Queue {
             prospect,
             due: round::next_weighing(&waiter.ticket, prospect, now),
             head_since,
+            head_at: now,
             expiries: 0,
             ahead: 0,
             waiter,
         };
         self.entries.insert(uid, entry);
         self.count_ahead();
-        self.standing(&uid)
+        self.standing(&uid, now)
     }
 
     /// Removes a ticket, with the capacity that the queue has promised to it.
@@ -259,8 +276,7 @@ impl Queue {
 
     /// Notes that the owner of a called ticket does not use the capacity.
     pub fn declined(&mut self, uid: &AppUid, promises: &mut Reservations) {
-        let entry = self.entries.get(uid);
-        if entry.is_some_and(|entry| matches!(entry.state, State::Called(_))) {
+        if self.is_called(uid) {
             self.remove(uid, promises);
         }
     }
@@ -275,11 +291,13 @@ impl Queue {
         }
     }
 
-    fn standing(&self, uid: &AppUid) -> Standing {
+    fn standing(&self, uid: &AppUid, now: Timestamp) -> Standing {
         let Some(entry) = self.entries.get(uid) else {
             return Standing::Unknown;
         };
-        let is_head = entry.head_since.is_some() || entry.ticket().rank.is_lost;
+        // A ticket that has left the head must not keep its owner from reserving at another site.
+        let was_head = entry.head_since.is_some() && now < entry.head_at.plus_millis(TICKET_MS);
+        let is_head = was_head || entry.ticket().rank.is_lost;
         let turn = if entry.has_promise() || self.reserved_for() == Some(*uid) {
             Turn::Reserved
         } else if is_head && self.is_open_to(entry) {

@@ -121,6 +121,17 @@ impl Reports<'_> {
         job.map_or_else(|| applied.to_owned(), source_digest)
     }
 
+    /// The site applies the assignment later. `before` is what it has until then.
+    pub fn held(self, before: &Observed, why: String) -> CopyReport {
+        CopyReport {
+            state: ReportedState::Progressing,
+            ready: 0,
+            message: Some(why),
+            cause: Some(Cause::Other),
+            ..self.observed(before)
+        }
+    }
+
     /// The site cannot run the assignment. `before` is what runs instead.
     pub fn failed(
         self,

@@ -187,7 +187,13 @@ impl Queue {
         loop {
             let (uid, stage) = match round.current.take() {
                 Some(current) => current,
-                None => (round.order.pop()?, Stage::Try),
+                None => match round.order.pop() {
+                    Some(uid) => (uid, Stage::Try),
+                    None => {
+                        self.left.clone_from(&round.usage().free);
+                        return None;
+                    }
+                },
             };
             let Some(entry) = self.entries.get(&uid) else {
                 continue;
@@ -343,6 +349,7 @@ impl Queue {
         if !is_head && !rank.is_lost {
             return;
         }
+        entry.head_at = now;
         let since = *entry.head_since.get_or_insert(now);
         let is_due =
             u128::from(now.millis_since(since)) >= delay || rank.is_lost && entry.expiries == 0;

@@ -398,3 +398,30 @@ fn a_full_queue_keeps_the_first_tickets_and_has_room_for_another_namespace() {
     assert!(matches!(backend.wait("new/1", 1), Standing::Queued(_)));
     assert_eq!(backend.queue.entries.len(), LIMIT.0);
 }
+
+#[test]
+fn a_ticket_that_has_left_the_head_says_so() {
+    let mut backend = Backend::with(4);
+    backend.run("a/running", 4);
+    backend.wait("a/large", 4);
+    backend.round();
+    assert_eq!(backend.position("a/large").turn, Turn::Head);
+    backend.wait("b/large", 4);
+    for _ in 0..2 {
+        backend.pass(Duration::from_secs(20));
+        backend.round();
+    }
+    let turns = ["a/large", "b/large"].map(|name| backend.position(name).turn);
+    assert_eq!(turns, [Turn::Behind, Turn::Head]);
+}
+
+#[test]
+fn a_queue_tells_whether_capacity_was_freed_since_its_round() {
+    let mut backend = Backend::with(4);
+    backend.run("a/running", 3);
+    backend.wait("a/next", 2);
+    backend.round();
+    assert!(!backend.queue.has_gained(&backend.usage().free));
+    backend.end("a/running");
+    assert!(backend.queue.has_gained(&backend.usage().free));
+}

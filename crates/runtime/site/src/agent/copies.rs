@@ -39,6 +39,8 @@ use super::outbox::Outbox;
 use super::storage::Storage;
 use crate::ledger::Offer;
 
+/// How often the ticket of a resumed Job is renewed.
+const RENEWAL_PAUSE: Duration = Duration::from_secs(5);
 /// The shortest pause after an error that is not temporary.
 const FAILED_PAUSE: Duration = Duration::from_secs(5);
 /// The pause between two reconciliations of an application that is being released or sealed.
@@ -411,6 +413,13 @@ impl Copies {
             .await;
         }
         let assignment = &run.assignment;
+        if let Some(observed) = observed
+            && let Some(why) = self.capacity.hold_resumed(backend, assignment).await
+        {
+            let report = self.context.reports(assignment).held(observed, why);
+            self.outbox.note(report);
+            return Some(RENEWAL_PAUSE);
+        }
         if let Some(Err(why)) =
             observed.map(|observed| self.capacity.may_grow(backend, assignment, observed))
         {

@@ -2,11 +2,12 @@
 
 mod calls;
 mod residents;
+mod resumed;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use krake_agent::queue::{Fit, Queue, Step, Waiter, amounts_of};
+use krake_agent::queue::{Fit, Queue, Step, Usage, Waiter, amounts_of};
 use krake_agent::reservations::{ReservationError, Reservations};
 use krake_driver::{BackendError, Code, Workload};
 use krake_model::Resources;
@@ -140,7 +141,8 @@ impl Capacity {
 
     /// Checks that only capacity could keep a ticket from this site.
     fn check_open(&self, backend: &SiteBackend, ticket: &Ticket) -> Result<(), BackendError> {
-        let is_here = self.context.ledger.runs(&ticket.uid, &backend.name);
+        let is_here = self.context.ledger.runs(&ticket.uid, &backend.name)
+            && !self.is_suspended_at(backend, &ticket.uid);
         let closed = self.closed(&ticket.app, ticket.uid);
         match closed.or(is_here.then_some("it is assigned to this site")) {
             Some(why) => Err(why.to_owned()),
@@ -220,11 +222,16 @@ impl Capacity {
         Ok(())
     }
 
-    /// Runs a round, unless the queue is empty or rests. The caller holds
+    /// Runs a round, unless the queue is empty, or rests and has no new capacity. The caller holds
     /// [`SiteBackend::promising`].
     async fn serve_queue(&self, backend: &SiteBackend) {
         let (state, begun) = (&backend.queue, Instant::now());
-        if state.tickets.lock().is_empty() || begun < *state.rests_until.lock() {
+        if state.tickets.lock().is_empty() {
+            return;
+        }
+        let has_gained = |usage: Usage| state.tickets.lock().has_gained(&usage.free);
+        let rests = begun < *state.rests_until.lock();
+        if rests && !self.usage(backend).is_ok_and(has_gained) {
             return;
         }
         if let Err(error) = self.run_round(backend).await {

@@ -47,6 +47,9 @@ impl Capacity {
 
     async fn tell(self: Arc<Self>, backend: Arc<SiteBackend>, news: News) {
         match news {
+            News::Granted(app, uid) if self.is_suspended_at(&backend, &uid) => {
+                self.context.queue.add(app);
+            }
             News::Granted(app, uid) => {
                 let call = Call::Granted {
                     uid,

@@ -342,20 +342,32 @@ impl Orderer<'_> {
         let Some(due @ (name, _)) = self.due(&wanted) else {
             return Ok(self.ask_advice(&account, &wanted).await);
         };
-        let obstacle = {
+        let (obstacle, is_second) = {
             let sharing = Sharing {
                 routes,
                 is_linked: &|name| gateway.peers.is_linked(name),
                 per_week: gateway.config.acme_per_week,
             };
-            acme.ledger.lock().obstacle(due, &sharing, now())
+            let ledger = acme.ledger.lock();
+            let waited = self.waiting.get(name).map_or(0, |retry| retry.pause);
+            if !ledger.is_renewal(name)
+                && waited < WAIT_MILLIS.1
+                && sharing.awaits_first(name, due.1)
+            {
+                self.waiting.entry(name.to_owned()).or_default().put_off();
+                return Ok(true);
+            }
+            (
+                ledger.obstacle(due, &sharing, now()),
+                sharing.is_second(name),
+            )
         };
         if let Some(why) = gateway.astray(routes, due).await.or(obstacle) {
             acme.complain(name, &why);
             self.waiting.entry(name.to_owned()).or_default().put_off();
             return Ok(true);
         }
-        let ordered = self.order(&account, due).await;
+        let ordered = self.order(&account, due, is_second).await;
         gateway.board.post(&gateway.routes(), None);
         self.unanswered = ordered.is_err().then(|| name.to_owned());
         if let Err(error) = ordered? {
@@ -389,11 +401,14 @@ impl Orderer<'_> {
         &mut self,
         account: &Account,
         due: (&str, &Wanted),
+        is_second: bool,
     ) -> anyhow::Result<anyhow::Result<()>> {
         let ((name, wanted), gateway, acme) = (due, self.gateway, self.acme);
         let old = self.held(name);
         let before = acme.ledger.lock().clone();
-        acme.ledger.lock().begin(name, &wanted.namespace, now());
+        acme.ledger
+            .lock()
+            .begin(name, &wanted.namespace, is_second, now());
         if let Err(error) = acme.store() {
             *acme.ledger.lock() = before;
             return Err(error);

@@ -13,7 +13,7 @@ use krake_traffic::routes::{Announcement, CALLS_FORMAT};
 use serde::Deserialize;
 
 /// Every key with its help text.
-pub const KEYS: [(&str, &str); 30] = [
+pub const KEYS: [(&str, &str); 31] = [
     (
         "gateway.backend",
         "The backend whose traffic `krake-node gateway` carries (default: the first one)",
@@ -95,6 +95,10 @@ pub const KEYS: [(&str, &str); 30] = [
     (
         "gateway.acme_per_week",
         "The new certificates that the CA issues for one domain in a week, to all gateways together (default: 50)",
+    ),
+    (
+        "gateway.caa",
+        "The CAs that may issue certificates in the zone, as an array such as [\"letsencrypt.org\"]; each becomes a CAA record",
     ),
     (
         "gateway.certificates",
@@ -201,6 +205,7 @@ pub struct Config {
     pub acme_resolver: Option<SocketAddr>,
     #[serde(default = "default_per_week")]
     pub acme_per_week: usize,
+    pub caa: Vec<String>,
     pub certificates: Vec<PathBuf>,
     pub trusted_proxies: Vec<Network>,
     pub access_log: bool,
@@ -246,6 +251,10 @@ impl Config {
                     && pods.ports.start() <= tcp.ports.end()
             });
         let is_zone = |zone: String| zone.len() <= 120 && zone.split('.').all(is_dns_label);
+        let is_issuer = |value: &String| {
+            let domain = value.split(';').next().unwrap_or_default().trim_end();
+            value.len() <= 255 && value.is_ascii() && domain.split('.').all(is_dns_label)
+        };
         Err(if !self.zone().is_none_or(is_zone) {
             (
                 "gateway.zone",
@@ -255,6 +264,11 @@ impl Config {
             (
                 "gateway.dns",
                 "needs `gateway.zone`, the zone that it serves",
+            )
+        } else if !self.caa.iter().all(is_issuer) {
+            (
+                "gateway.caa",
+                "must have the domains of CAs, such as [\"letsencrypt.org\"]",
             )
         } else if !self.advertise.iter().all(is_address) {
             ("gateway.advertise", "must have addresses as HOST:PORT")

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, ResponseCode};
-use hickory_proto::rr::rdata::{NS, SOA, SRV, TXT};
+use hickory_proto::rr::rdata::{CAA, NS, SOA, SRV, TXT};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use krake_model::traffic::Protocol;
 use krake_traffic::routes::{Announcement, PROOF_LABEL, Routes, Way};
@@ -37,6 +37,8 @@ const COUNTERS: usize = 4096;
 pub(crate) struct Zone<'a> {
     pub(crate) routes: &'a Routes,
     pub(crate) board: &'a Board,
+    /// The values of its CAA records.
+    pub(crate) issuers: &'a [String],
     /// The round-trip time to another gateway, if it has a link with this one.
     pub(crate) round_trip: &'a dyn Fn(&str) -> Option<Duration>,
 }
@@ -199,8 +201,14 @@ impl Zone<'_> {
                 .filter(|(_, one)| !one.dns.is_empty());
             let servers =
                 servers.map(|(name, _)| RData::NS(NS(name_of(&format!("{name}.{zone}")))));
-            let servers =
-                servers.map(|data| Record::from_rdata(asked.clone(), TTL_OF_SERVERS, data));
+            let issuers = self.issuers.iter().map(|value| {
+                let mut issuer = CAA::new_issue(false, None, Vec::new());
+                issuer.value = value.clone().into_bytes();
+                RData::CAA(issuer)
+            });
+            let servers = servers
+                .chain(issuers)
+                .map(|data| Record::from_rdata(asked.clone(), TTL_OF_SERVERS, data));
             return Some(servers.chain([self.start_of_authority(zone)]).collect());
         };
         if let Some(gateway) = routes
@@ -358,6 +366,7 @@ fn answer(gateway: &Gateway, packet: &[u8], room: impl FnOnce(u16) -> usize) -> 
     let answer = Zone {
         routes: &gateway.routes(),
         board: &gateway.board,
+        issuers: &gateway.config.caa,
         round_trip,
     }
     .answer(packet, room);

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use krake_model::Timestamp;
 use krake_model::traffic::Protocol;
 use krake_traffic::https::Wanted;
-use krake_traffic::routes::Routes;
+use krake_traffic::routes::{Announcement, Routes};
 use serde::{Deserialize, Serialize};
 
 pub(super) const HOUR: i64 = 3_600_000;
@@ -40,6 +40,9 @@ struct Placed {
     namespace: String,
     /// Until it is known that the CA has issued nothing, the order counts for its domain.
     has_failed: bool,
+    /// Another gateway had a certificate for the name, so the order is free for its domain.
+    #[serde(default)]
+    is_second: bool,
 }
 
 /// The orders of one gateway at one CA.
@@ -71,27 +74,54 @@ pub(super) struct Sharing<'a> {
 }
 
 impl Sharing<'_> {
-    /// The other gateways that have got a certificate for a name in this week, or come first.
-    fn ahead(&self, name: &str, wanted: &Wanted, now: Timestamp) -> usize {
+    fn others(&self) -> impl Iterator<Item = (&String, &Announcement)> {
+        let all = self.routes.gateways.iter();
+        all.filter(|(other, one)| one.acme && **other != self.routes.own)
+    }
+
+    /// Whether another gateway needs the hosts too, and orders before this one.
+    fn comes_first(&self, other: &String, wanted: &Wanted) -> bool {
         let routes = self.routes;
         let ways = wanted
             .hosts
             .iter()
             .filter_map(|host| routes.hosts.get(host));
         let ways = ways.flatten().filter(|way| way.protocol == Protocol::Http);
-        let destinations = Vec::from_iter(ways.filter_map(|way| routes.destinations.get(&way.to)));
-        let others =
-            (routes.gateways.iter()).filter(|(other, one)| one.acme && **other != routes.own);
-        let ahead = others.filter(|(other, one)| {
+        let mut destinations = ways.filter_map(|way| routes.destinations.get(&way.to));
+        *other < routes.own
+            && (self.is_linked)(other)
+            && destinations.any(|to| !to.excluded.contains(other))
+    }
+
+    /// The other gateways that have got a certificate for a name in this week, or come first.
+    fn ahead(&self, name: &str, wanted: &Wanted, now: Timestamp) -> usize {
+        let ahead = self.others().filter(|(other, one)| {
             match one.certificates.get(name).and_then(|known| known.since) {
                 Some(since) => now < since.plus_millis(WEEK),
-                None => {
-                    let needs = destinations.iter().any(|to| !to.excluded.contains(*other));
-                    needs && **other < routes.own && (self.is_linked)(other)
-                }
+                None => self.comes_first(other, wanted),
             }
         });
         ahead.count()
+    }
+
+    /// Whether another gateway has ordered a certificate for a name that is still valid. The CA then
+    /// counts an order of any account as a renewal.
+    pub(super) fn is_second(&self, name: &str) -> bool {
+        let mut known = self
+            .others()
+            .filter_map(|(_, one)| one.certificates.get(name));
+        known.any(|one| one.valid && one.since.is_some())
+    }
+
+    /// Whether another gateway is about to place the first order for a name.
+    pub(super) fn awaits_first(&self, name: &str, wanted: &Wanted) -> bool {
+        let orders = |(other, one): (&String, &Announcement)| {
+            let known = one.certificates.get(name);
+            self.comes_first(other, wanted)
+                && known.is_none_or(|known| known.problem.is_none())
+                && !wanted.hosts.iter().all(|host| one.certifies(host))
+        };
+        !self.is_second(name) && self.others().any(orders)
     }
 }
 
@@ -109,7 +139,8 @@ impl Ledger {
     ) -> Option<String> {
         let within = |time| (self.orders.iter()).filter(move |one| now < one.at.plus_millis(time));
         let domain = domain_of(name);
-        let issued = within(WEEK).filter(|one| !one.has_failed && domain_of(&one.name) == domain);
+        let issued = within(WEEK)
+            .filter(|one| !one.has_failed && !one.is_second && domain_of(&one.name) == domain);
         // Operators turn ACME on one after the other, so the first must leave room.
         let gateways = sharing.routes.gateways.values();
         let gateways = gateways.filter(|one| one.acme || one.public.contains_key(&Protocol::Tls));
@@ -121,7 +152,7 @@ impl Ledger {
             format!(
                 "it waits up to a week, because the CA issues {of_name} certificates a week for one name, and other gateways come first"
             )
-        } else if !has_room(issued, &wanted.namespace, share) {
+        } else if !sharing.is_second(name) && !has_room(issued, &wanted.namespace, share) {
             format!(
                 "it waits up to a week, because the namespace has had its share of the {share} new certificates a week that this gateway may order for {domain} (`gateway.acme_per_week`)"
             )
@@ -134,13 +165,14 @@ impl Ledger {
     }
 
     /// Notes an order before it is placed. It counts as failed until it is known to be good.
-    pub(super) fn begin(&mut self, name: &str, namespace: &str, now: Timestamp) {
+    pub(super) fn begin(&mut self, name: &str, namespace: &str, is_second: bool, now: Timestamp) {
         if !self.is_renewal(name) {
             self.orders.push(Placed {
                 at: now,
                 name: name.to_owned(),
                 namespace: namespace.to_owned(),
                 has_failed: false,
+                is_second,
             });
         }
         let standing = self.names.entry(name.to_owned()).or_default();
@@ -186,8 +218,7 @@ impl Ledger {
 
 #[cfg(test)]
 mod tests {
-    use krake_traffic::https::Certificate;
-    use krake_traffic::routes::{Announcement, Destination, Way};
+    use krake_traffic::routes::{Destination, Way};
 
     use super::*;
 
@@ -212,7 +243,7 @@ mod tests {
             .gateways
             .extend(gateways.map(|name| (name.to_owned(), acme.clone())));
         let mut ledgers = gateways.map(|_| Ledger::default());
-        for hour in (0..hours).step_by(6) {
+        for hour in 0..hours {
             let (now, mut next) = (START.plus_millis(hour * HOUR), routes.gateways.clone());
             for (own, ledger) in gateways.iter().zip(&mut ledgers) {
                 // A restart changes nothing.
@@ -230,20 +261,16 @@ mod tests {
                         zone: None,
                         hosts: ["host".into()].into(),
                     };
-                    if !ledger.is_renewal(name)
-                        && ledger.obstacle((name, &wanted), &sharing, now).is_none()
-                    {
-                        ledger.begin(name, namespace, now);
+                    if ledger.is_renewal(name) || sharing.awaits_first(name, &wanted) {
+                        continue;
+                    }
+                    let known = &mut next.get_mut(*own).unwrap().certificates;
+                    let known = known.entry(name.clone()).or_default();
+                    known.problem = ledger.obstacle((name, &wanted), &sharing, now);
+                    if known.problem.is_none() {
+                        ledger.begin(name, namespace, sharing.is_second(name), now);
                         ledger.succeed(name, 2000 * HOUR, now);
-                        let known = Certificate {
-                            valid: true,
-                            since: Some(now),
-                            problem: None,
-                        };
-                        next.get_mut(*own)
-                            .unwrap()
-                            .certificates
-                            .insert(name.clone(), known);
+                        (known.valid, known.since) = (true, Some(now));
                         issued.push((hour, namespace.clone(), name.clone()));
                     }
                 }
@@ -254,32 +281,27 @@ mod tests {
     }
 
     #[test]
-    fn six_gateways_keep_to_the_weekly_limits_and_all_get_their_turn() {
+    fn six_gateways_keep_to_the_weekly_limits_and_each_name_counts_once() {
         let greedy =
             (0..10).map(|at| ("greedy".to_owned(), format!("{at}.greedy.apps.example.org")));
-        let others = (0..6).map(|at| (format!("n{at}"), format!("*.n{at}.apps.example.org")));
+        let others = (0..60).map(|at| (format!("n{at}"), format!("*.n{at}.apps.example.org")));
         let names = Vec::from_iter(greedy.chain(others));
-        let issued = play(&names, 8 * 168);
+        let issued = play(&names, 3 * 168);
         assert_eq!(issued.len(), names.len() * 6);
+        let first = |name: &String| issued.iter().find(|one| one.2 == *name).unwrap().0;
+        let firsts = Vec::from_iter(names.iter().map(|(_, name)| first(name)));
+        let in_week = |begin: i64, at: &i64| (begin..begin + 168).contains(at);
         for (begin, _, name) in &issued {
-            let week = Vec::from_iter(
-                issued
-                    .iter()
-                    .filter(|(at, ..)| (*begin..begin + 168).contains(at)),
-            );
-            assert!(week.len() <= 50, "{begin}");
             assert!(
-                week.iter().filter(|(.., one)| one == name).count() <= 5,
-                "{name}"
+                firsts.iter().filter(|at| in_week(*begin, at)).count() <= 50,
+                "{begin}"
             );
-        }
-        let at_once = |namespace: &str| {
-            issued
+            let own = issued
                 .iter()
-                .filter(|(at, of, _)| *at == 0 && of == namespace)
-                .count()
-        };
-        assert_eq!((at_once("greedy"), at_once("n0")), (20, 5));
+                .filter(|one| one.2 == *name && in_week(*begin, &one.0));
+            assert!(own.count() <= 5, "{name}");
+        }
+        assert_eq!(firsts.iter().filter(|at| in_week(0, at)).count(), 48);
     }
 
     #[test]
@@ -293,7 +315,7 @@ mod tests {
                 .get("a.org")
                 .is_none_or(|one| one.not_before <= now)
             {
-                ledger.begin("a.org", "shop", now);
+                ledger.begin("a.org", "shop", false, now);
                 ledger.void("a.org");
                 failed.push(second);
             }

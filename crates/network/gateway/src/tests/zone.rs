@@ -36,6 +36,7 @@ fn answer(packet: &[u8], linked: &str, room: usize) -> Option<Vec<u8>> {
     Zone {
         routes: &routes(),
         board: &Default::default(),
+        issuers: &["letsencrypt.org".to_owned()],
         round_trip: &|name| Some(Duration::from_millis(linked.find(name)? as u64)),
     }
     .answer(packet, |_| room)
@@ -43,7 +44,7 @@ fn answer(packet: &[u8], linked: &str, room: usize) -> Option<Vec<u8>> {
 
 #[test]
 fn names_lead_to_gateways_that_are_alive_and_allowed_with_the_own_site_first() {
-    use RecordType::{A, AAAA, AXFR, MX, NS, SRV};
+    use RecordType::{A, AAAA, AXFR, CAA, MX, NS, SRV};
     use ResponseCode::{NXDomain, NoError, Refused};
     let shop = "Shop.default.APPS.test.";
     for (name, kind, linked, code, data) in [
@@ -81,6 +82,14 @@ fn names_lead_to_gateways_that_are_alive_and_allowed_with_the_own_site_first() {
             NoError,
             "a.apps.test.,b.apps.test.,c.apps.test.,d.apps.test.",
         ),
+        (
+            "apps.test.",
+            CAA,
+            "",
+            NoError,
+            r#"0 issue "letsencrypt.org""#,
+        ),
+        (shop, CAA, "", NoError, ""),
         (shop, MX, "", NoError, ""),
         ("default.apps.test.", A, "", NoError, ""),
         ("blog.default.apps.test.", A, "", NXDomain, ""),
@@ -121,6 +130,7 @@ fn no_client_is_sent_to_a_gateway_that_lacks_a_certificate_of_others() {
         let zone = Zone {
             routes,
             board: &Default::default(),
+            issuers: &[],
             round_trip: &|name| linked.contains(name).then_some(Duration::ZERO),
         };
         let answer = zone.answer(&packet(&format!("{shop}."), RecordType::A), |_| 512);

@@ -34,6 +34,8 @@ fn the_tour_of_the_readme_works_in_its_order() {
     reader.aside("krakectl rollout status news");
     reader.sees("why classifier", &["runs at warsaw"]);
 
+    reader.sees("expose service/web", &["://web.web.localhost"]);
+    reader.sees("set -n web", &["moves from stockholm to dresden"]);
     reader.sees("get deployments,pods", &["deployment.apps/web", "objects"]);
     reader.sees("get pods -A", &["\nweb "]);
     reader.sees("examples/sweep.yaml", &["job.batch/sweep-100 created"]);

@@ -28,7 +28,11 @@ const AFTER_HELP: &str = "\
 Topics: krakectl help exit-codes | constraints | output | config
 
 First steps: krake-testnet up --demo; krakectl init; krakectl plan -f app.yaml;
-             krakectl apply -f app.yaml --wait; krakectl why APP";
+             krakectl apply -f app.yaml --wait; krakectl why APP
+
+With Helm:   krakectl config kubeconfig > krake.yaml; export KUBECONFIG=krake.yaml;
+             helm install web CHART -n shop --create-namespace;
+             krakectl expose service/web -n shop; krakectl set -n shop --sites 2";
 
 /// Run applications on the best site of a Krake federation
 #[derive(Debug, Parser)]
@@ -141,6 +145,17 @@ pub enum Command {
     /// All objects are checked first, and then applied in their order. More than 50 applications in
     /// a row are applied eight at a time.
     Apply(ApplyArgs),
+    /// Publish a Service or an Ingress with HTTPS, and print its URL and DNS record
+    ///
+    /// Gateways forward its traffic to the sites where it runs, also during a move. They get the
+    /// certificates if their operators have turned that on.
+    Expose(super::policy::expose::ExposeArgs),
+    /// Show or change where Helm releases and applications run: countries, sites, standby, failover
+    ///
+    /// Without a name, this is the policy of all Helm releases and other plain objects of the
+    /// namespace. It can be set before the first install, and outlasts an uninstall. The command
+    /// changes only what its flags name, and says what moves or restarts.
+    Set(super::policy::set::SetArgs),
     /// Explain why an application or a Job runs where it runs, or what it waits for
     Why(WhyArgs),
     /// List objects: apps, pods, volumes, sites, placements, nodes, events, users, …
@@ -432,8 +447,9 @@ pub enum DryRun {
 /// Arguments of `why`.
 #[derive(Debug, Args)]
 pub struct WhyArgs {
-    /// The application, as NAME or NAMESPACE/NAME, or the word `job`
-    #[arg(value_name = "[NS/]APP")]
+    /// The application or Helm release, as NAME or NAMESPACE/NAME, or the word `job` [default: the
+    /// namespace's plain objects]
+    #[arg(value_name = "[NS/]APP", default_value = krake_model::plain::APP, hide_default_value = true)]
     pub app: String,
     /// After `job`: the name of a plain Job
     #[arg(value_name = "JOB")]
@@ -540,7 +556,7 @@ pub struct GetArgs {
 /// Arguments of `describe`.
 #[derive(Debug, Args)]
 pub struct DescribeArgs {
-    /// Kind and names, or KIND/NAME
+    /// Kind and names, or KIND/NAME; `app NAME` also takes a Helm release
     #[arg(required = true, value_name = "KIND NAME…")]
     pub what: Vec<String>,
     /// How recent the objects must be
@@ -845,7 +861,8 @@ fn label(text: &str) -> Result<(String, String), String> {
     Ok((key.to_owned(), value.to_owned()))
 }
 
-fn weight(text: &str) -> Result<(String, f64), String> {
+/// Parses `METRIC=WEIGHT`.
+pub(super) fn weight(text: &str) -> Result<(String, f64), String> {
     let (metric, weight) = text
         .split_once('=')
         .ok_or_else(|| "write METRIC=WEIGHT, such as carbon=0.5".to_owned())?;

@@ -9,7 +9,7 @@ use std::fmt::Write as _;
 
 use krake_model::application::{CopyRole, CopyState, CopyStatus};
 use krake_model::decision::{Candidate, DecisionRecord, Outcome as Decided, Part, Term, Verdict};
-use krake_model::plain::app_of_job;
+use krake_model::plain::{APP, app_of, app_of_job};
 use krake_model::{AppKey, Timestamp};
 use serde_json::json;
 
@@ -18,6 +18,7 @@ use super::args::{PlanArgs, WhyArgs};
 use super::exit::Exit;
 use super::format::Format;
 use super::output::{Table, cell, number_text, or_dash};
+use super::releases::Release;
 use super::report::{Failure, Outcome, Report};
 use super::session::Session;
 use crate::client::{
@@ -444,6 +445,13 @@ pub async fn why(session: &Session, arguments: &WhyArgs) -> Outcome {
         app = app_of_job(&session.namespace, name);
         answer = ask(&app).await;
     }
+    if answer.as_ref().is_err_and(ClientError::is_not_found)
+        && !app.is_job()
+        && Release::stands_for_namespace(session, namespace, name).await
+    {
+        app = app_of(namespace);
+        answer = ask(&app).await;
+    }
     let answer = answer.map_err(|error| missing(&app, error))?;
     let text = if arguments.output.is_table() {
         let with_details = arguments.details || arguments.output == Format::Wide;
@@ -489,14 +497,14 @@ fn missing(app: &AppKey, error: ClientError) -> Failure {
             .help(help)
             .into();
     }
-    let title = Resource::applications().title(&app.name);
-    Report::new(
-        Exit::NotFound,
-        "not-found",
-        format!("there is no {title} in namespace {}", app.namespace),
-    )
-    .help("`krakectl get apps -A` lists all; write NAMESPACE/NAME for another namespace")
-    .into()
+    let (title, namespace) = (Resource::applications().title(&app.name), &app.namespace);
+    let text = match app.name == APP {
+        true => format!("namespace {namespace} has no Helm releases or other plain objects"),
+        false => format!("there is no {title} in namespace {namespace}"),
+    };
+    Report::new(Exit::NotFound, "not-found", text)
+        .help("`krakectl get apps -A` lists all; write NAMESPACE/NAME for another namespace")
+        .into()
 }
 
 #[cfg(test)]

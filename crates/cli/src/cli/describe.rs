@@ -7,12 +7,14 @@ use std::time::Duration;
 use krake_answers::health::{self, View};
 use krake_answers::traffic::Traffic;
 use krake_answers::transfers::facts;
+use krake_model::plain::APP;
 use serde_json::{Map, Value};
 
 use super::args::{Consistency, DescribeArgs};
 use super::exit::Exit;
 use super::kinds;
 use super::output::{Table, cell, or_dash};
+use super::releases::Release;
 use super::report::Outcome;
 use super::session::Session;
 use crate::client::{Resource, encode};
@@ -320,11 +322,30 @@ async fn traffic(session: &Session, object: &Value, consistency: Consistency) ->
 /// When an object does not exist, or no node answers.
 pub async fn run(session: &Session, arguments: &DescribeArgs) -> Outcome {
     let mut first = true;
-    for selection in kinds::select_named(session, &arguments.what).await? {
+    let is_release =
+        async |name| Release::stands_for_namespace(session, &session.namespace, name).await;
+    let selections = match (
+        kinds::select_named(session, &arguments.what).await,
+        &arguments.what[..],
+    ) {
+        (Err(_), [name]) if !name.contains('/') && is_release(name).await => {
+            kinds::select_named(session, &[format!("app/{APP}")]).await?
+        }
+        (selections, _) => selections?,
+    };
+    for selection in &selections {
         for name in &selection.names {
-            let path = selection.resource.object(&session.namespace, name);
-            let path = arguments.consistency.of(path);
-            let object = session.client.get(&path).await?;
+            let get = async |name| {
+                let path = selection.resource.object(&session.namespace, name);
+                session.client.get(&arguments.consistency.of(path)).await
+            };
+            let is_app = selection.resource.kind == "Application";
+            let object = match get(name).await {
+                Err(error) if is_app && error.is_not_found() && is_release(name).await => {
+                    get(APP).await?
+                }
+                object => object?,
+            };
             let consistency = arguments.consistency;
             let traffic = traffic(session, &object, consistency).await;
             let events = match events(session, &selection.resource, &object, consistency).await {

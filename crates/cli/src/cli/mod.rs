@@ -26,8 +26,10 @@ mod operators;
 mod output;
 mod pins;
 mod pods;
+mod policy;
 #[cfg(test)]
 mod reference;
+mod releases;
 pub(crate) mod report;
 mod rollout;
 pub(crate) mod savings;
@@ -134,6 +136,7 @@ async fn run(cli: &Cli, ui: Ui) -> Outcome<u8> {
     let app = match &cli.command {
         Command::Move(moves::MoveArgs { app, .. })
         | Command::Confirm(confirm::ConfirmArgs { app })
+        | Command::Set(policy::set::SetArgs { app, .. })
         | Command::Start(start::StartArgs { app, .. })
         | Command::Why(args::WhyArgs { app, .. }) => app,
         Command::Logs(logs) => &logs.choice.app,
@@ -206,6 +209,8 @@ async fn run_at_node(session: &Session, command: &Command) -> Outcome {
         Command::Describe(arguments) => session.explaining(describe::run(session, arguments)).await,
         Command::Delete(arguments) => delete::run(session, arguments).await,
         Command::Move(arguments) => moves::run(session, arguments).await,
+        Command::Set(arguments) => policy::set::run(session, arguments).await,
+        Command::Expose(arguments) => policy::expose::run(session, arguments).await,
         Command::Confirm(arguments) => confirm::run(session, arguments).await,
         Command::Start(arguments) => start::run(session, arguments).await,
         Command::Rollout(command) => rollout::run(session, command).await,

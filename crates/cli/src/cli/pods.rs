@@ -7,11 +7,12 @@ mod spdy;
 
 use clap::Args;
 use krake_model::command::Action;
-use krake_model::plain::app_of_job;
+use krake_model::plain::{APP, app_of, app_of_job};
 use serde_json::Value;
 
 use super::decision::is_job;
 use super::exit::Exit;
+use super::releases::Release;
 use super::report::{Failure, Outcome, Report};
 use super::session::Session;
 use crate::client::{Resource, encode};
@@ -22,7 +23,7 @@ const PING: std::time::Duration = std::time::Duration::from_secs(5);
 /// Which pods a command is for.
 #[derive(Debug, Args)]
 pub struct Choice {
-    /// The application, as NAME or NAMESPACE/NAME, or a Job, as job/NAME
+    /// The application or Helm release, as NAME or NAMESPACE/NAME, or a Job, as job/NAME
     #[arg(value_name = "[NS/]APP")]
     pub(super) app: String,
     /// Only this pod of the application, from `krakectl get pods`
@@ -103,6 +104,11 @@ impl Choice {
         Some(format!("/apis/batch/v1/namespaces/{namespace}/jobs/{name}"))
     }
 
+    async fn release(&self, session: &Session) -> Option<Release> {
+        let (namespace, name) = self.names(session);
+        Release::find(session, namespace, name).await
+    }
+
     /// The chosen pods, best first.
     async fn all(&self, session: &Session) -> Outcome<Vec<Pod>> {
         let (namespace, app) = self.names(session);
@@ -115,6 +121,12 @@ impl Choice {
             (_, Some(job)) => {
                 let selector = format!("job-name={job}");
                 self.selected(session, &session.namespace, &selector).await
+            }
+            (Ok(_), None) if let Some(release) = self.release(session).await => {
+                let selector = format!("krake.dev/app={APP}");
+                let mut pods = self.selected(session, namespace, &selector).await?;
+                pods.retain(|pod| release.has_pod(&pod.0));
+                Ok(pods)
             }
             (pods, None) => pods,
         }
@@ -152,6 +164,10 @@ impl Choice {
         let path = Resource::applications().object(namespace, app);
         match (session.client.get(&path).await, self.job_path(session)) {
             (Ok(_), _) => {}
+            (Err(_), None) if self.release(session).await.is_some() => {
+                let why = app_of(namespace).command(Action::Why);
+                return report.help(format!("{why} says what it waits for")).into();
+            }
             (Err(error), None) => return error.into(),
             (Err(_), Some(path)) => {
                 let why = app_of_job(&session.namespace, app).command(Action::Why);

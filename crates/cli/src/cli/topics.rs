@@ -18,7 +18,8 @@ krakectl runs applications on the best site of a Krake federation. First steps:
 ";
 
 const CONSTRAINTS: &str = "\
-Constraints are the entries of spec.placement.require. A site must satisfy all of them.
+Constraints are the entries of spec.placement.require, which `krakectl set --require` changes. A site
+must satisfy all of them.
 
 Labels of the site (a site without the label does not fit):
   country = DE              country is DE
@@ -31,10 +32,10 @@ Metrics, in their own units (a site that does not report the metric does not fit
   load lesser than 0.8      load is less than or equal to 0.8
 
 When its site stops satisfying them, an application moves to one that does. It stays if no other
-site fits. One with volumes needs spec.migration.data: copy, and then moves with them; with
-spec.migration.enabled: true instead, it restarts with empty volumes. An application that stays is
-degraded, and its condition PolicyMet explains why. When a site exceeds a limit on load, its
-applications leave one at a time.
+site fits. One with volumes needs `krakectl set --copy-data` (spec.migration.data: copy), and then
+moves with them; with spec.migration.enabled: true instead, it restarts with empty volumes. An
+application that stays is degraded, and its condition PolicyMet explains why. When a site exceeds a
+limit on load, its applications leave one at a time.
 
 Every site has the label site and, if its operator sets them, operator, country (also named
 location), place, grid-zone and others: see `krakectl describe site NAME`.

@@ -105,7 +105,7 @@ impl LogsArgs {
             found = session.client.get(&path).await;
         }
         match found {
-            Err(error) => error.is_not_found(),
+            Err(error) => error.is_not_found() && self.choice.release(session).await.is_none(),
             Ok(job) if job["kind"] == "Job" => krake_workload::shipped::has_ended(&job),
             Ok(_) if pods.is_empty() => false,
             Ok(app) => {

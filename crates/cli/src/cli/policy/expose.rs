@@ -1,0 +1,383 @@
+//! `expose`: publishes a Service or an Ingress through the gateways, and says how to reach it.
+
+use std::time::Duration;
+
+use clap::Args;
+use krake_model::condition::ConditionType;
+use krake_model::plain::APP;
+use krake_workload::list;
+use krake_workload::services::ingress_hosts;
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use super::settings::remove;
+use super::{Common, has_pods, manifests, subject};
+use crate::cli::applications::key_of;
+use crate::cli::args::DryRun;
+use crate::cli::exit::Exit;
+use crate::cli::output::cell;
+use crate::cli::report::{Outcome, Report};
+use crate::cli::session::Session;
+use crate::cli::wait::{self, Deadline, Goal, Target};
+use crate::client::Resource;
+
+/// How long the command waits for the address without `--wait`.
+const ADDRESS_TIME: Duration = Duration::from_secs(10);
+/// How often it reads the Application meanwhile.
+const INTERVAL: Duration = Duration::from_millis(250);
+
+/// Arguments of `expose`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  krakectl expose service/web -n shop                           a name in the federation's zone
+  krakectl expose service/web -n shop --host shop.example.org   also your own name
+  krakectl expose ingress/web -n shop                           the hosts of an Ingress
+  krakectl expose service/web -n shop --remove")]
+pub struct ExposeArgs {
+    /// service/NAME or ingress/NAME
+    #[arg(required = true, num_args = 1..=2, value_name = "KIND/NAME")]
+    what: Vec<String>,
+    /// A host name of your own; repeatable. An Ingress has those of its rules
+    #[arg(long, value_name = "NAME")]
+    host: Vec<String>,
+    /// The port of the Service [default: its only TCP port]
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
+    port: Option<u16>,
+    /// With http, gateways terminate HTTPS; tls is passed through; tcp gets a public port [default:
+    /// tls for the ports 443, 8443 and `https`, otherwise http]
+    #[arg(long, value_name = "http|tls|tcp", value_parser = ["http", "tls", "tcp"], hide_possible_values = true)]
+    protocol: Option<String>,
+    /// Redirect http:// to https://
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_name = "false")]
+    redirect: Option<bool>,
+    /// Whether gateways also answer at https:// [default: true]
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_name = "false")]
+    https: Option<bool>,
+    /// Stop publishing it, or only the names in --host
+    #[arg(long, conflicts_with_all = ["protocol", "redirect", "https"])]
+    remove: bool,
+    #[command(flatten)]
+    common: Common,
+}
+
+/// A Service or an Ingress.
+#[derive(Clone, Copy)]
+struct Named<'a> {
+    /// The key of its entry in `spec.expose`, which is its kind in lower case.
+    key: &'static str,
+    name: &'a str,
+}
+
+impl Named<'_> {
+    fn is_in(self, app: &Value) -> bool {
+        manifests(app).iter().any(|one| {
+            one["metadata"]["name"] == self.name && cell(&one["kind"]).to_lowercase() == self.key
+        })
+    }
+}
+
+/// An entry of `spec.expose` for people.
+pub(super) fn entry_text(entry: &Value) -> String {
+    let key = if entry["ingress"].is_null() {
+        "service"
+    } else {
+        "ingress"
+    };
+    let port = entry.get("port").map(|port| format!(":{port}"));
+    let name = format!("{key}/{}{}", cell(&entry[key]), port.unwrap_or_default());
+    match Vec::from_iter(list(entry, "hosts").iter().map(cell)) {
+        hosts if hosts.is_empty() => name,
+        hosts => format!("{name} as {}", hosts.join(", ")),
+    }
+}
+
+impl ExposeArgs {
+    fn named(&self) -> Outcome<Named<'_>> {
+        let words = match &self.what[..] {
+            [kind, name] => Some((&**kind, &**name)),
+            words => words.first().and_then(|word| word.split_once('/')),
+        };
+        let (kind, name) = words.unwrap_or_default();
+        let key = match &*kind.to_lowercase() {
+            "service" | "services" | "svc" if !name.is_empty() => "service",
+            "ingress" | "ingresses" | "ing" if !name.is_empty() => "ingress",
+            _ => {
+                let text = format!("`{}` is no Service or Ingress", self.what.join(" "));
+                let help = "write service/NAME or ingress/NAME; `kubectl get services,ingresses` lists them";
+                return Err(Report::new(Exit::Usage, "usage", text).help(help).into());
+            }
+        };
+        Ok(Named { key, name })
+    }
+
+    fn hosts(&self) -> Vec<Value> {
+        let hosts = self.host.iter();
+        hosts
+            .map(|host| host.trim_end_matches('.').to_lowercase().into())
+            .collect()
+    }
+
+    /// Adds, changes or removes the entries of an object.
+    fn apply(&self, Named { key, name }: Named<'_>, spec: &mut Value) {
+        let (mut all, hosts) = (list(spec, "expose").to_vec(), self.hosts());
+        let is_meant = |entry: &Value| {
+            let has_port = |port| entry["port"].is_null() || entry["port"] == port;
+            entry[key] == name && self.port.is_none_or(has_port)
+        };
+        if self.remove && hosts.is_empty() {
+            all.retain(|entry| !is_meant(entry));
+        } else if !self.remove && !all.iter().any(is_meant) {
+            all.push(json!({key: name}));
+        }
+        let most = if self.remove { usize::MAX } else { 1 };
+        for entry in all.iter_mut().filter(|entry| is_meant(entry)).take(most) {
+            let mut own = list(entry, "hosts").to_vec();
+            for host in &hosts {
+                match self.remove {
+                    true => own.retain(|one| one != host),
+                    false => own.extend((!own.contains(host)).then(|| host.clone())),
+                }
+            }
+            remove(entry, &["hosts"]);
+            for (field, value) in [
+                ("hosts", json!(Some(own).filter(|own| !own.is_empty()))),
+                ("port", json!(self.port.filter(|_| !self.remove))),
+                ("protocol", json!(self.protocol)),
+                ("redirect", json!(self.redirect)),
+                ("https", json!(self.https)),
+            ] {
+                if !value.is_null() {
+                    entry[field] = value;
+                }
+            }
+        }
+        match all.is_empty() {
+            true => remove(spec, &["expose"]),
+            false => spec["expose"] = all.into(),
+        }
+    }
+}
+
+/// The URLs of an object, and the DNS records of its own hosts. Empty while it has no address.
+fn directions(app: &Value, Named { key, name }: Named<'_>) -> Vec<String> {
+    let addresses = Vec::from_iter(list(&app["status"], "addresses").iter().map(cell));
+    let entries = list(&app["spec"], "expose")
+        .iter()
+        .filter(|it| it[key] == name);
+    let of_rules = (key == "ingress").then(|| ingress_hosts(manifests(app), name));
+    let own = entries.clone().flat_map(|it| list(it, "hosts")).map(cell);
+    let own = Vec::from_iter(own.chain(of_rules.flatten().into_iter().flatten()));
+    let prefix = format!("{name}.{}.", key_of(app).namespace);
+    let host_of = |address: &str| address.split(':').next().unwrap_or_default().to_owned();
+    let is_given = |host: &String| host.starts_with(&prefix) && !own.contains(host);
+    let given = addresses.iter().map(|it| host_of(it)).find(is_given);
+    let passes_tls = entries.clone().any(|it| {
+        it["protocol"] == "tls"
+            || it["protocol"].is_null() && [443, 8443].iter().any(|port| it["port"] == *port)
+    });
+    let mut lines = Vec::new();
+    for host in own.iter().chain(&given) {
+        let is_secure = passes_tls || addresses.contains(&format!("https://{host}"));
+        let urls = addresses.iter().filter(|it| host_of(it) == *host);
+        lines.extend(urls.map(|address| match (address != host, is_secure) {
+            (true, _) => format!("  tcp://{address}"),
+            (false, true) => format!("  https://{host}"),
+            (false, false) => format!("  http://{host}"),
+        }));
+    }
+    if !own.is_empty() && !lines.is_empty() {
+        match &given {
+            Some(given) => {
+                lines.push("add this to your DNS:".to_owned());
+                lines.extend(own.iter().map(|host| format!("  {host}. CNAME {given}.")));
+            }
+            None => lines.push(
+                "the federation has no zone: point your DNS at its public gateways".to_owned(),
+            ),
+        }
+    }
+    lines
+}
+
+/// The application that has the object, or publishes it. By default, that of the plain objects.
+async fn target_of(session: &Session, named: Named<'_>) -> Outcome<Target> {
+    let all = Resource::applications().collection(Some(&session.namespace));
+    let all = session.client.list(&all, false).await?.items;
+    let publishes = |app: &&Value| {
+        let mut entries = list(&app["spec"], "expose").iter();
+        entries.any(|entry| entry[named.key] == named.name)
+    };
+    let app = all.iter().find(|app| named.is_in(app));
+    let name = app
+        .or_else(|| all.iter().find(publishes))
+        .map(|app| key_of(app).name);
+    Ok(Target::application(session, name.as_deref().unwrap_or(APP)))
+}
+
+/// The Application as soon as its status has all addresses of the object, or after some time.
+async fn with_address(session: &Session, target: &Target, named: Named<'_>) -> Outcome<Value> {
+    let deadline = Instant::now() + ADDRESS_TIME;
+    loop {
+        let app = session.client.get(&target.path()).await?;
+        let exposed = ConditionType::Exposed.of(&app);
+        let is_current = app["status"]["observedGeneration"] == app["metadata"]["generation"]
+            && exposed.is_some_and(|it| it["status"] == "True");
+        let text = directions(&app, named).concat();
+        let entries = list(&app["spec"], "expose")
+            .iter()
+            .filter(|it| it[named.key] == named.name);
+        let has_all = entries
+            .flat_map(|it| list(it, "hosts"))
+            .all(|host| text.contains(&format!("//{}", cell(host))));
+        if is_current && has_all && !text.is_empty() || Instant::now() >= deadline {
+            return Ok(app);
+        }
+        sleep(INTERVAL).await;
+    }
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// When the node refuses the change, or it does not take effect in time.
+pub async fn run(session: &Session, arguments: &ExposeArgs) -> Outcome {
+    let (named, common) = (arguments.named()?, &arguments.common);
+    let target = target_of(session, named).await?;
+    let edit = |spec: &mut Value| {
+        arguments.apply(named, spec);
+        Vec::new()
+    };
+    let written = common.write(session, &target, edit).await?;
+    let (mut app, is_real) = (written.app, common.dry_run == DryRun::None);
+    for effect in written
+        .effects
+        .iter()
+        .filter(|it| !it.starts_with("it stays"))
+    {
+        session.ui.note(effect);
+    }
+    let done = match (arguments.remove, written.is_changed) {
+        (true, false) => "is unchanged, because it is not published so",
+        (true, true) if arguments.host.is_empty() => "is no longer published",
+        _ if named.is_in(&app) => "is published",
+        _ => "is published as soon as it exists; this command then prints its address",
+    };
+    let (Named { key, name }, subject) = (named, subject(&target));
+    let mut lines = vec![format!(
+        "{key}/{name} of {subject} {done}{}",
+        common.suffix()
+    )];
+    let is_served = is_real && !arguments.remove && named.is_in(&app);
+    let deadline = Deadline::new(Some(common.timeout), common.timeout);
+    let wait_for = async |goal| wait::before(session, vec![target.clone()], &goal, &deadline).await;
+    let holds = |kind: ConditionType| Goal::Condition {
+        name: kind.as_str().to_owned(),
+        status: "True".to_owned(),
+    };
+    if common.wait && has_pods(&app) {
+        wait_for(Goal::Running).await?;
+    }
+    if is_served {
+        app = with_address(session, &target, named).await?;
+    }
+    if is_served && common.wait {
+        for kind in [ConditionType::Exposed, ConditionType::Https] {
+            let is_pending = kind.of(&app).is_some_and(|it| it["status"] != "True");
+            if is_pending {
+                // A certificate may need the DNS record.
+                session.ui.note(&directions(&app, named).join("\n"));
+                wait_for(holds(kind)).await?;
+                app = session.client.get(&target.path()).await?;
+            }
+        }
+    }
+    if is_served {
+        lines.extend(directions(&app, named));
+    }
+    common.print(session, &app, &lines)?;
+    for kind in [ConditionType::Exposed, ConditionType::Https]
+        .iter()
+        .filter(|_| is_served)
+    {
+        if let Some(open) = kind.of(&app).filter(|it| it["status"] != "True") {
+            session
+                .ui
+                .note(&format!("warning: {}", cell(&open["message"])));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        arguments: ExposeArgs,
+    }
+
+    #[test]
+    fn a_command_changes_only_what_it_names() {
+        let mut spec = json!({});
+        let web = |hosts: &[&str]| json!({"service": "web", "port": 80, "hosts": hosts});
+        for (line, entries) in [
+            ("svc/web", json!([{"service": "web"}])),
+            (
+                "service web --port 80 --host A.org.",
+                json!([web(&["a.org"])]),
+            ),
+            (
+                "svc/web --host b.org --host a.org",
+                json!([web(&["a.org", "b.org"])]),
+            ),
+            (
+                "svc/web --port 22 --protocol tcp",
+                json!([web(&["a.org", "b.org"]), {"service": "web", "port": 22, "protocol": "tcp"}]),
+            ),
+            (
+                "svc/web --port 22 --remove",
+                json!([web(&["a.org", "b.org"])]),
+            ),
+            ("svc/web --host a.org --remove", json!([web(&["b.org"])])),
+            ("ing/web --remove", json!([web(&["b.org"])])),
+            ("svc/web --remove", Value::Null),
+        ] {
+            let Line { arguments } =
+                Line::parse_from(["expose"].into_iter().chain(line.split(' ')));
+            arguments.apply(arguments.named().unwrap(), &mut spec);
+            assert_eq!(spec["expose"], entries, "{line}");
+        }
+    }
+
+    #[test]
+    fn the_urls_are_those_of_the_object_and_own_hosts_get_a_record() {
+        let addresses = [
+            "web.shop.zone",
+            "a.org",
+            "db.shop.zone:30001",
+            "https://web.shop.zone",
+        ];
+        let app = json!({"metadata": {"namespace": "shop"}, "status": {"addresses": addresses},
+            "spec": {"expose": [{"service": "web", "hosts": ["a.org"]}, {"service": "db"}]}});
+        let told = |name| {
+            directions(
+                &app,
+                Named {
+                    key: "service",
+                    name,
+                },
+            )
+            .concat()
+        };
+        let web = "  http://a.org  https://web.shop.zoneadd this to your DNS:  a.org. CNAME web.shop.zone.";
+        assert_eq!(
+            [told("web"), told("db"), told("api")],
+            [web, "  tcp://db.shop.zone:30001", ""]
+        );
+    }
+}

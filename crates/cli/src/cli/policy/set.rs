@@ -1,0 +1,100 @@
+//! `set`: shows and changes where an application runs, and what happens to its data.
+
+use clap::Args;
+use krake_model::condition::ConditionType;
+use krake_model::plain::APP;
+
+use super::settings::{Settings, lines};
+use super::{Common, has_pods, manifests, read, subject};
+use crate::cli::applications::key_of;
+use crate::cli::report::Outcome;
+use crate::cli::session::Session;
+use crate::cli::wait::{self, Deadline, Goal, Target};
+
+/// Arguments of `set`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  krakectl set -n shop --require 'country = DE'               keep it in Germany
+  krakectl set -n shop --require 'country = DE' --copy-data   the same for a database
+  krakectl set -n shop --sites 2                              run it at two sites
+  krakectl set -n shop --standby 5m                           keep a copy of its volumes
+  krakectl set -n shop --unset sites                          run it at one site again
+  krakectl set -n shop -o yaml > policy.yaml                  keep the policy in Git")]
+pub struct SetArgs {
+    /// An Application [default: the namespace's Helm releases and other plain objects]
+    #[arg(value_name = "[NS/]APP", default_value = APP, hide_default_value = true)]
+    pub app: String,
+    #[command(flatten)]
+    common: Common,
+    #[command(flatten)]
+    settings: Settings,
+}
+
+/// Names the Applications of a namespace, because the policy of its plain objects is not theirs.
+async fn tell_of_others(session: &Session, target: &Target) {
+    let all = target.resource.collection(Some(&target.namespace));
+    let all = session.client.list(&all, false).await.map(|it| it.items);
+    let names = all.iter().flatten().map(|app| key_of(app).name);
+    let names = Vec::from_iter(names.filter(|name| name != APP).take(5));
+    if let Some(first) = names.first() {
+        session.ui.note(&format!(
+            "warning: Applications such as {} have policies of their own: krakectl set {first} -n {}",
+            names.join(", "),
+            target.namespace
+        ));
+    }
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// When the node refuses the policy, or it does not take effect in time.
+pub async fn run(session: &Session, arguments: &SetArgs) -> Outcome {
+    let SetArgs {
+        common, settings, ..
+    } = arguments;
+    let target = Target::application(session, &arguments.app);
+    let title = format!("the policy of {}", subject(&target));
+    let (app, text) = if *settings == Settings::default() {
+        let app = read(session, &target).await?;
+        let text = [vec![format!("{title}:")], lines(&app["spec"])].concat();
+        (app, text)
+    } else {
+        let written = common
+            .write(session, &target, |spec| settings.apply(spec))
+            .await?;
+        let done = if written.is_changed {
+            "changed"
+        } else {
+            "unchanged"
+        };
+        let mut text = vec![format!("{title} is {done}{}", common.suffix())];
+        if written.app["spec"]["source"]["namespace"].is_object()
+            && manifests(&written.app).is_empty()
+        {
+            text.push("  it applies to all that you install there".to_owned());
+        }
+        for effect in written.effects {
+            match common.output.is_table() && !effect.starts_with("warning: ") {
+                true => text.push(format!("  {effect}")),
+                false => session.ui.note(&effect),
+            }
+        }
+        (written.app, text)
+    };
+    if target.name == APP {
+        tell_of_others(session, &target).await;
+    }
+    common.print(session, &app, &text)?;
+    let standby = settings.standby.as_ref().map(|_| Goal::Condition {
+        name: ConditionType::StandbyCurrent.as_str().to_owned(),
+        status: "True".to_owned(),
+    });
+    let deadline = Deadline::new(Some(common.timeout), common.timeout);
+    let goals = [Goal::Running].into_iter().chain(standby);
+    for goal in goals.filter(|_| common.wait && has_pods(&app)) {
+        wait::before(session, vec![target.clone()], &goal, &deadline).await?;
+    }
+    Ok(())
+}

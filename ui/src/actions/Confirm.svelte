@@ -1,6 +1,6 @@
 <!-- @component Accepts that an application has started without its data. -->
 <script lang="ts">
-  import { appPath, argument, ask, keyOf, merge } from '../lib/api.svelte';
+  import { appPath, argument, ask, merge, nameOf } from '../lib/api.svelte';
   import type { AppObject } from '../lib/kubernetes';
   import type { AppKey, Loss } from '../lib/types';
   import Dialog from './Dialog.svelte';
@@ -16,7 +16,7 @@
 </script>
 
 <Dialog
-  title="Continue {keyOf(app)} without its data"
+  title="Continue {nameOf(app)} without its data"
   verb="Confirm"
   {plan}
   {run}

@@ -1,6 +1,6 @@
 <!-- @component Pins an application to a site, or lets the federation choose again. -->
 <script lang="ts">
-  import { appPath, argument, keyOf, merge } from '../lib/api.svelte';
+  import { appPath, argument, keyOf, merge, nameOf } from '../lib/api.svelte';
   import { live } from '../lib/live.svelte';
   import type { AppKey } from '../lib/types';
   import Dialog from './Dialog.svelte';
@@ -22,7 +22,7 @@
 </script>
 
 <Dialog
-  title="Move {keyOf(app)}"
+  title="Move {nameOf(app)}"
   verb="Move"
   {plan}
   {onclose}

@@ -1,7 +1,7 @@
 <!-- @component Where applications would run after a change, and why. -->
 <script lang="ts">
   import ScoreBars from '../charts/ScoreBars.svelte';
-  import { keyOf } from '../lib/api.svelte';
+  import { nameOf } from '../lib/api.svelte';
 
   import { live } from '../lib/live.svelte';
   import type { DecisionRecord, Plan } from '../lib/types';
@@ -34,7 +34,7 @@
   {#snippet children(decisions)}
     {#each decisions as decision, index (index)}
       <h3 class="note {decision.chosen ? 'good' : 'bad'}">
-        {outcome(decision, keyOf(decision.app))}
+        {outcome(decision, nameOf(decision.app))}
       </h3>
       <ScoreBars {decision} size={5} />
     {/each}

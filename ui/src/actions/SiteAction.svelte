@@ -9,7 +9,7 @@
 </script>
 
 <script lang="ts">
-  import { ask, keyOf, merge } from '../lib/api.svelte';
+  import { ask, keyOf, merge, nameOf } from '../lib/api.svelte';
   import { number } from '../lib/format';
   import { live } from '../lib/live.svelte';
   import type { Simulation } from '../lib/types';
@@ -61,7 +61,7 @@
           <ul class="lines">
             {#each rows as app (keyOf(app))}
               <li>
-                <b>{keyOf(app)}</b>
+                <b>{nameOf(app)}</b>
                 {#if app.stays}stays: it has data, is pinned, or must not migrate
                 {:else}{fates.get(keyOf(app)) ??
                     'moves if another site fits'}{#if app.data.length && app.dataFollows}. Its

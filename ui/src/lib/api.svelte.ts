@@ -69,6 +69,12 @@ export const messageOf = (error: unknown) => (error instanceof Error ? error.mes
 
 export const keyOf = (app: AppKey) => `${app.namespace}/${app.name}`;
 
+/** Whether an application runs the Helm releases and other plain objects of its namespace. */
+export const isNamespace = (app: AppKey) => app.name === 'objects';
+
+/** The name of an application for people. */
+export const nameOf = (app: AppKey) => (isNamespace(app) ? app.namespace : keyOf(app));
+
 /** An application in a command. Before a slash, krakectl reads a word such as `apps` as the kind. */
 export const argument = (app: AppKey) =>
   /^app(lication)?s?$/.test(app.namespace) ? `${app.name} -n ${app.namespace}` : keyOf(app);

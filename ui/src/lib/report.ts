@@ -1,6 +1,6 @@
 // The terms of the savings report, and its parts as charts need them.
 import type { Mark } from '../charts/TimeChart.svelte';
-import { keyOf } from './api.svelte';
+import { nameOf } from './api.svelte';
 import { euros, grams, kilowattHours, number } from './format';
 import { route } from './route.svelte';
 import type { Amounts, Baselines, Failure, Figures, Report } from './types';
@@ -72,7 +72,7 @@ export const marksOf = (report: Report): Mark[] => [
   ...failureMarks(report.failures),
   ...report.moves.map((move) => ({
     time: Date.parse(move.time),
-    text: `${keyOf(move)}: ${move.from} → ${move.to}`,
+    text: `${nameOf(move)}: ${move.from} → ${move.to}`,
     isFailure: false,
   })),
 ];

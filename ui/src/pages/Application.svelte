@@ -2,7 +2,7 @@
   import Confirm from '../actions/Confirm.svelte';
   import Delete from '../actions/Delete.svelte';
   import Move from '../actions/Move.svelte';
-  import { keyOf } from '../lib/api.svelte';
+  import { isNamespace, keyOf, nameOf } from '../lib/api.svelte';
   import { ago, live, mayEdit } from '../lib/live.svelte';
   import { links } from '../lib/route.svelte';
   import AppSites from '../parts/AppSites.svelte';
@@ -29,11 +29,12 @@
 </script>
 
 {#if app}
-  <Title text={keyOf(key)}>
+  <Title text={nameOf(key)}>
     {#snippet below()}
       <AppState {app} />
       {#if app.sites.length}<span>at <AppSites {app} /></span>{/if}
       {#if app.several && app.ready}<span class="chip">{app.ready} ready</span>{/if}
+      {#if isNamespace(app)}<span class="chip">namespace</span>{/if}
       {#if app.pin}<span class="chip">pinned to {app.pin}</span>{/if}
       <span>created {ago(app.createdAt)}</span>
     {/snippet}
@@ -42,7 +43,9 @@
           Confirm the loss…
         </button>{/if}
       {#if !app.several}<button onclick={() => (action = 'move')}>Move…</button>{/if}
-      <button class="danger" onclick={() => (action = 'delete')}>Delete…</button>
+      {#if !isNamespace(app) || app.health.phase === 'Empty'}
+        <button class="danger" onclick={() => (action = 'delete')}>Delete…</button>
+      {/if}
     {/if}
   </Title>
   {#if app.loss !== null}
@@ -65,7 +68,7 @@
   <Manifests {app} />
   <History {app} />
 {:else}
-  <Title text={keyOf(key)} />
+  <Title text={nameOf(key)} />
   <p class="empty">
     This application does not exist, or you may not see it. <a href={links.apps}>
       Show all applications.

@@ -1,11 +1,16 @@
 <script lang="ts">
+  import { isNamespace } from '../lib/api.svelte';
   import { links } from '../lib/route.svelte';
   import type { AppKey } from '../lib/types';
 
   let { app }: { app: AppKey } = $props();
 </script>
 
-<a class="name" href={links.app(app)}><span class="muted">{app.namespace}/</span>{app.name}</a>
+<a class="name" href={links.app(app)}>
+  {#if isNamespace(app)}{app.namespace}{:else}<span class="muted">
+      {app.namespace}/
+    </span>{app.name}{/if}
+</a>
 
 <style>
   a {

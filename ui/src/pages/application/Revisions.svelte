@@ -1,6 +1,6 @@
 <script lang="ts">
   import Undo from '../../actions/Undo.svelte';
-  import { keyOf } from '../../lib/api.svelte';
+  import { isNamespace, keyOf } from '../../lib/api.svelte';
   import { ago, mayEdit } from '../../lib/live.svelte';
   import { remote } from '../../lib/remote.svelte';
   import type { App, AppKey, Revision, Revisions } from '../../lib/types';
@@ -32,7 +32,7 @@
                   </span>
                   {#if to === from}
                     <span class="chip">current</span>
-                  {:else if mayEdit(app.namespace) && !to.hidden}
+                  {:else if mayEdit(app.namespace) && !to.hidden && !isNamespace(app)}
                     <button class="small" onclick={() => (undo = { app, from, to })}>
                       Undo…<span class="unseen"> to revision {to.number}</span>
                     </button>
@@ -49,5 +49,11 @@
       </Paged>
     {/snippet}
   </Loaded>
+  {#if isNamespace(app)}
+    <p class="small muted">
+      To go back, run <code>helm rollback RELEASE -n {app.namespace}</code> or
+      <code>kubectl rollout undo</code>.
+    </p>
+  {/if}
 </Card>
 {#if undo}<Undo {...undo} onclose={() => (undo = undefined)} />{/if}

@@ -1,5 +1,6 @@
 <!-- @component The map, and the ranking beside it. -->
 <script lang="ts">
+  import { isNamespace } from '../../lib/api.svelte';
   import { count } from '../../lib/format';
   import { live } from '../../lib/live.svelte';
   import { links, route } from '../../lib/route.svelte';
@@ -29,7 +30,8 @@
   function guests(site: string) {
     const size = live.appsAt.get(site) ?? 0;
     if (size === 0 || size > 4) return count(size, 'application');
-    return live.apps.flatMap((app) => (app.sites.includes(site) ? app.name : [])).join(', ');
+    const here = live.apps.filter((app) => app.sites.includes(site));
+    return here.map((app) => (isNamespace(app) ? app.namespace : app.name)).join(', ');
   }
 </script>
 

@@ -356,6 +356,9 @@ async fn kinds(
     shared.definitions.notice(&admitted, &request);
     let mirrors = &shared.parts.dependents;
     let other = match &admitted.asked {
+        Some(asked) if dependents::endpoints::is_read(&admitted, asked) => {
+            return dependents::endpoints::answer(&shared, asked, request).await;
+        }
         Some(asked) if asked.is_referred => Some(Arc::clone(&shared.empty)),
         // A custom kind may have the plural of one of those below.
         Some(asked) if is_custom_group(&asked.group) => None,

@@ -1,5 +1,6 @@
 //! Pods, Jobs and claims: decides whether the catalog, a mirror or a site answers a request.
 
+pub(super) mod endpoints;
 pub(super) mod events;
 mod writes;
 

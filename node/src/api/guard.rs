@@ -315,6 +315,10 @@ pub(super) async fn admit(
     if let Some(other) = other.filter(|other| !caller.may(&wanted) && caller.may(other)) {
         wanted = other;
     }
+    let of_endpoints = asked
+        .as_ref()
+        .and_then(super::dependents::endpoints::permission);
+    wanted = of_endpoints.filter(|it| caller.may(it)).unwrap_or(wanted);
     let audit = is_audited.then(|| record(&shared, &peer, Some(&caller), &wanted));
     let secrets = is_for_apps(asked.as_ref()).then(|| reading_secrets(&wanted.namespace));
     let admitted = Arc::new(Admitted {

@@ -277,10 +277,18 @@ fn claims_that_no_manifest_has_hold_a_namespace_and_a_drain_names_them() {
     net.site("stockholm")
         .cluster_put(&format!("{CLAIMS}/notebook"), &claim("notebook"));
     stays_for("hub", "objects.stockholm.notebook");
-    refused(
-        &ctl(net, "delete volume objects.stockholm.notebook"),
-        &["does not delete it"],
+    let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "user1"},
+        "spec": {"containers": [{"name": "main", "image": "notebook"}]}});
+    net.site("stockholm").cluster_put(
+        &format!("{}/user1", CLAIMS.replace("persistentvolumeclaims", "pods")),
+        &pod,
     );
+    assert!(succeeded(&ctl(net, "get pods")).contains("user1"));
+    net.site("stockholm")
+        .cluster_put(&format!("{CLAIMS}/scratch"), &claim("scratch"));
+    kept(net, "objects.stockholm.scratch");
+    succeeded(&ctl(net, "delete volume objects.stockholm.scratch --wait"));
+    assert_eq!(uid_at(net, "stockholm", "scratch"), None);
 
     let drained = ctl(net, "site drain stockholm");
     succeeded(&drained);

@@ -289,6 +289,13 @@ fn patches(deployment: &str, budget: &str) -> Vec<Request> {
         Request::new(Method::GET, format!("{deployment}2/scale")),
         patch(&scale, MERGE, json!({"spec": {"replicas": 0}})),
         patch(&scale, STRATEGIC, json!({"spec": {"replicas": 3}})),
+        // Ansible sends this.
+        patch(
+            &scale,
+            STRATEGIC,
+            json!({"kind": "Deployment", "spec": {"replicas": 2}}),
+        ),
+        patch(&scale, STRATEGIC, json!({"spec": {"replicas": 3}})),
         patch(&scale, MERGE, json!({"spec": {"replicas": -1}})),
         patch(&scale, APPLY, whole(json!({"name": "web"}), 3)),
         put(whole(json!({"name": "web"}), 3)),

@@ -62,6 +62,14 @@ pub fn group(registry: &Registry, name: &str) -> Option<Value> {
     }))
 }
 
+/// The subresources of pods, each with its kind. Dynamic clients use only those that are listed.
+const OF_PODS: [(&str, &str); 4] = [
+    ("attach", "PodAttachOptions"),
+    ("exec", "PodExecOptions"),
+    ("log", "Pod"),
+    ("portforward", "PodPortForwardOptions"),
+];
+
 /// Answers `GET /api/v1` and `GET /apis/{group}/{version}`: the kinds of one version.
 pub fn resources(registry: &Registry, group: &str, version: &str) -> Option<Value> {
     let kinds: Vec<_> = registry
@@ -94,6 +102,13 @@ pub fn resources(registry: &Registry, group: &str, version: &str) -> Option<Valu
         } else {
             vec!["get", "patch", "update"]
         };
+        if kind.group.is_empty() && kind.kind == "Pod" {
+            list.extend(OF_PODS.map(|(part, options)| {
+                let verbs = &["create", "get"][usize::from(part == "log")..];
+                json!({"name": format!("pods/{part}"), "singularName": "", "namespaced": true,
+                    "kind": options, "verbs": verbs})
+            }));
+        }
         if kind.scales() {
             list.push(json!({
                 "name": format!("{}/scale", kind.plural),

@@ -39,6 +39,9 @@ use crate::strategic;
 use crate::table;
 use crate::write::{self, Change};
 
+/// Set in the options of a deletion if the client has not named the object.
+pub const OF_COLLECTION: &str = "krake.dev/collection";
+
 /// Checks and completes what clients write.
 #[async_trait]
 pub trait Admission: Send + Sync + 'static {
@@ -508,7 +511,8 @@ impl Service {
         let mut chosen = self.choose(target, query).await?;
         // As in Kubernetes, the answer has the objects as they were: clients count them.
         let mut answer = ListText::new(Form::Whole, &target.kind);
-        let mut last = 0;
+        let (mut last, mut options) = (0, options.clone());
+        options[OF_COLLECTION] = true.into();
         for object in chosen.by_ref() {
             answer.add(&object);
             let (namespace, name) = names(&object);
@@ -517,7 +521,7 @@ impl Service {
                 name: Some(name),
                 ..target.clone()
             };
-            match write::delete(self, &one, options).await {
+            match write::delete(self, &one, &options).await {
                 // Another client deleted it first.
                 Err(error) if error.code == 404 => {}
                 deleted => {

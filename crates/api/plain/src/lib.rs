@@ -15,6 +15,7 @@ pub mod batch;
 pub mod bundle;
 pub mod compose;
 pub mod derived;
+pub mod endpoints;
 pub mod owners;
 pub mod reflect;
 pub mod rights;

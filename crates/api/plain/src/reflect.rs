@@ -9,6 +9,7 @@ mod copies;
 #[cfg(test)]
 mod custom_tests;
 mod deletion;
+mod ingresses;
 mod jobs;
 mod refusals;
 mod rollouts;
@@ -37,6 +38,10 @@ pub struct Namespace<'a> {
     pub objects: &'a [Value],
     /// The manifests of their Application.
     pub manifests: &'a [Value],
+    /// The entries of its `spec.expose`.
+    pub exposed: &'a [Value],
+    /// Its public names.
+    pub addresses: &'a [String],
     /// The copies of that Application.
     pub copies: &'a [SiteCopy<'a>],
     /// The sites, if the owner has found none for these manifests.
@@ -93,6 +98,9 @@ pub fn reflect(namespace: Namespace<'_>, now: Timestamp) -> Changes {
         if let Some(seen) = copies::seen(stored, copies) {
             assigned::show(&mut object, &seen, objects);
             status::show(&mut object, &seen, now);
+            if kind(stored) == "Ingress" {
+                ingresses::show(&mut object, &seen, namespace);
+            }
             if namespace.notes_sites && kind(stored) == "Job" {
                 jobs::show_absent(&mut object, &seen, namespace.end, now);
                 jobs::show_site(&mut object, stored, namespace);

@@ -22,7 +22,7 @@ pub enum KeptReason {
     Removed,
     /// The application was deleted.
     Deleted,
-    /// No manifest creates or names the claim. Krake lists it, and neither copies nor deletes it.
+    /// No manifest creates or names the claim. Krake does not copy it, and deletes it only by name.
     Unowned,
 }
 
@@ -49,7 +49,8 @@ pub struct Keeping {
     pub epoch: Epoch,
     /// The name by which the application knows the claim.
     pub claim: String,
-    /// The object among the manifests that the claim comes from, as `Kind/name`.
+    /// The object among the manifests that the claim comes from, as `Kind/name`. For an unowned
+    /// claim, it is the Namespace if that is adopted, and otherwise empty.
     pub source: String,
     /// Why the application does not use it any more.
     pub reason: KeptReason,

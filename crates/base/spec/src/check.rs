@@ -207,7 +207,7 @@ impl Check {
             let scales_up = kind.ends_with("/HorizontalPodAutoscaler")
                 && manifest.pointer("/spec/minReplicas") == Some(&Value::from(0));
             let path = format!("spec.source.manifests[{index}]");
-            if is_custom {
+            if is_custom && !krake_workload::is_monitor(manifest) {
                 self.error(path, format!(
                     "`failover.mode: exclusive` does not allow {kind}: its operator may run pods that cannot be stopped; put it into another application"
                 ));

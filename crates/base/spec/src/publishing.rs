@@ -1,26 +1,14 @@
-//! Tells the user of a plain Ingress how to publish it.
+//! Tells the user of a plain Ingress, HTTPRoute or GRPCRoute how to publish it.
 
 use std::collections::BTreeSet;
 use std::slice;
 
-use krake_model::plain::APP;
 use krake_model::traffic::{Expose, Protocol};
 use krake_workload::list;
 use krake_workload::services::{ingress_hosts, tcp_ports};
 use serde_json::Value;
 
 use crate::expose::{Gateway, entrances_of};
-
-/// The words that YAML does not read as text.
-const KEYWORDS: [&str; 9] = ["false", "n", "no", "null", "off", "on", "true", "y", "yes"];
-
-/// A name as YAML. It has no double quotes, because Helm prints those with a backslash.
-fn yaml(name: &str) -> String {
-    match KEYWORDS.contains(&name) || name.starts_with(|c: char| c.is_ascii_digit()) {
-        true => format!("!!str {name}"),
-        false => name.to_owned(),
-    }
-}
 
 /// The entry that leads the hosts of an Ingress straight to its Service, if it has only one.
 fn direct(ingress: &Value, services: &[Value]) -> Option<Expose> {
@@ -84,16 +72,11 @@ pub fn advice(
         ));
     }
     let is_free = offered == Gateway::Services && !exposed.iter().any(is_service);
-    let whole = format!("ingress: {}", yaml(name));
+    let whole = format!("ingress/{name} -n {namespace}");
     let (how, entry) = match direct.filter(|_| is_free) {
         Some(entry) => (
             "No gateway has an ingress controller, so publish its Service with HTTP instead, without the paths, TLS and annotations of the Ingress",
-            format!(
-                "service: {}, port: {}, protocol: http, hosts: [{}]",
-                yaml(&entry.service?),
-                entry.port?,
-                entry.hosts.join(", ")
-            ),
+            arguments(&entry, namespace)?,
         ),
         None if offered == Gateway::Ingresses => ("To publish it", whole),
         None => (
@@ -102,7 +85,51 @@ pub fn advice(
         ),
     };
     Some(format!(
-        "Ingress/{name} is not published through the gateways. {how}: kubectl patch applications.krake.dev {APP} -n {namespace} --type json -p '[{{op: add, path: /spec/expose/-, value: {{{entry}}}}}]'"
+        "Ingress/{name} is not published through the gateways. {how}: krakectl expose {entry}"
+    ))
+}
+
+/// The arguments of `krakectl expose` for the entry of a Service.
+fn arguments(entry: &Expose, namespace: &str) -> Option<String> {
+    let (service, port) = (entry.service.as_ref()?, entry.port?);
+    let hosts = String::from_iter(entry.hosts.iter().map(|host| format!(" --host {host}")));
+    Some(format!(
+        "service/{service} -n {namespace} --port {port} --protocol http{hosts}"
+    ))
+}
+
+/// The warning for a route of the Gateway API whose Service no entry of `exposed` publishes.
+pub fn route_advice(route: &Value, exposed: &[Expose]) -> Option<String> {
+    let rules = list(&route["spec"], "rules").iter();
+    let backends = rules.flat_map(|rule| list(rule, "backendRefs"));
+    let mut services = backends.filter(|one| one.get("kind").is_none_or(|kind| kind == "Service"));
+    let first = services.next()?;
+    let hosts = list(&route["spec"], "hostnames")
+        .iter()
+        .filter_map(Value::as_str);
+    let entry = Expose {
+        service: Some(first["name"].as_str()?.to_owned()),
+        port: first["port"].as_u64().and_then(|it| it.try_into().ok()),
+        hosts: hosts
+            .filter(|host| !host.starts_with('*'))
+            .map(str::to_owned)
+            .collect(),
+        ..Expose::default()
+    };
+    let publishes = |other: &Expose| {
+        other.service == entry.service && entry.hosts.iter().all(|host| other.hosts.contains(host))
+    };
+    if exposed.iter().any(publishes) {
+        return None;
+    }
+    let which = match services.all(|other| other["name"] == first["name"]) {
+        true => "its Service",
+        false => "the first of its Services",
+    };
+    Some(format!(
+        "{} is not published through the gateways, which do not read its matches and filters. To publish {which}: krakectl expose {}",
+        krake_workload::title(route),
+        arguments(&entry, route["metadata"]["namespace"].as_str()?)?
     ))
 }
 
@@ -130,8 +157,8 @@ mod tests {
     #[test]
     fn the_command_suits_the_gateways_of_the_federation() {
         let [one, two] = [&["web"][..], &["web", "api"]].map(|to| ingress("no", "a.org", to));
-        let whole = "value: {ingress: !!str no}}]'";
-        let direct = "value: {service: web, port: 80, protocol: http, hosts: [a.org]}}]'";
+        let whole = ": krakectl expose ingress/no -n shop";
+        let direct = " service/web -n shop --port 80 --protocol http --host a.org";
         for (ingress, offered, end, waits) in [
             (&one, Gateway::Ingresses, whole, false),
             (&one, Gateway::Services, direct, false),
@@ -142,6 +169,19 @@ mod tests {
             assert!(text.ends_with(end), "{text}");
             assert_eq!(text.contains("operator"), waits, "{text}");
         }
+    }
+
+    #[test]
+    fn a_route_gets_the_command_for_its_service_until_that_is_published() {
+        let route = json!({"kind": "HTTPRoute", "metadata": {"name": "www", "namespace": "shop"},
+            "spec": {"hostnames": ["a.org", "*.b.org"], "rules": [{"backendRefs": [{"name": "web", "port": 80}]}]}});
+        let said = |entries: Value| {
+            route_advice(&route, &serde_json::from_value::<Vec<_>>(entries).unwrap())
+        };
+        let text = said(json!([{"service": "web"}])).unwrap();
+        let end = "its Service: krakectl expose service/web -n shop --port 80 --protocol http --host a.org";
+        assert!(text.ends_with(end), "{text}");
+        assert_eq!(said(json!([{"service": "web", "hosts": ["a.org"]}])), None);
     }
 
     #[test]

@@ -10,15 +10,36 @@ use crate::possible::Content;
 /// The annotation with further hosts of an Ingress, for ingress-nginx.
 pub(crate) const ALIASES: &str = "nginx.ingress.kubernetes.io/server-alias";
 
+/// Begins a wildcard that stands for any number of labels.
+pub const DEEP: &str = "**.";
+
 /// Whether objects of a kind can name hosts.
 pub fn is_routing(kind: &str) -> bool {
     matches!(
         kind,
-        "Ingress" | "Route" | "Gateway" | "HTTPRoute" | "GRPCRoute" | "TLSRoute"
+        "Ingress"
+            | "Route"
+            | "Gateway"
+            | "ListenerSet"
+            | "XListenerSet"
+            | "HTTPRoute"
+            | "GRPCRoute"
+            | "TLSRoute"
     )
 }
 
-/// The hosts of an Ingress, of OpenShift's Route, or of an object of the Gateway API.
+fn is_of_gateway_api(object: &Value) -> bool {
+    let version = object["apiVersion"].as_str().unwrap_or_default();
+    version.starts_with("gateway.networking.")
+}
+
+/// Whether an object is an HTTPRoute or a GRPCRoute.
+pub fn is_web_route(object: &Value) -> bool {
+    is_of_gateway_api(object) && matches!(object["kind"].as_str(), Some("HTTPRoute" | "GRPCRoute"))
+}
+
+/// The hosts of an Ingress, of OpenShift's Route, or of an object of the Gateway API. A wildcard of
+/// that API covers any number of labels, and is listed a second time with [`DEEP`].
 pub fn of(object: &Value) -> BTreeSet<String> {
     if !object["kind"].as_str().is_some_and(is_routing) {
         return BTreeSet::new();
@@ -37,6 +58,13 @@ pub fn of(object: &Value) -> BTreeSet<String> {
         .chain(wildcard.as_deref())
         .map(|host| host.trim_end_matches('.').to_ascii_lowercase())
         .filter(|host| !host.is_empty())
+        .flat_map(|host| {
+            let domain = host
+                .strip_prefix("*.")
+                .filter(|_| is_of_gateway_api(object));
+            let deep = domain.map(|domain| format!("{DEEP}{domain}"));
+            deep.into_iter().chain([host])
+        })
         .collect()
 }
 
@@ -51,11 +79,36 @@ pub fn wildcard_over(host: &str) -> Option<String> {
     Some(format!("*.{}", host.split_once('.')?.1))
 }
 
+/// All wildcards that include a host.
+pub fn wildcards_over(host: &str) -> impl Iterator<Item = String> {
+    let domains = host.match_indices('.').map(|(dot, _)| &host[dot + 1..]);
+    domains
+        .map(|domain| format!("{DEEP}{domain}"))
+        .chain(wildcard_over(host))
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn only_a_wildcard_of_the_gateway_api_covers_several_labels() {
+        let listeners = json!({"apiVersion": "gateway.networking.k8s.io/v1", "kind": "ListenerSet",
+            "spec": {"listeners": [{"hostname": "*.a.org"}]}});
+        let ingress = json!({"kind": "Ingress", "spec": {"rules": [{"host": "*.a.org"}]}});
+        let covers = |object, host| wildcards_over(host).any(|one| of(object).contains(&one));
+        let hosts = ["a.org", "b.a.org", "c.b.a.org"];
+        assert_eq!(
+            hosts.map(|host| covers(&listeners, host)),
+            [false, true, true]
+        );
+        assert_eq!(
+            hosts.map(|host| covers(&ingress, host)),
+            [false, true, false]
+        );
+    }
 
     #[test]
     fn hosts_are_found_wherever_a_controller_reads_them() {

@@ -86,6 +86,13 @@ pub fn is_custom(api_version: &str) -> bool {
     group.contains('.') && !group.ends_with(".k8s.io") && api_version != machines::API_VERSION
 }
 
+/// Whether an object only tells Prometheus what to read. No operator runs pods for it.
+pub fn is_monitor(object: &serde_json::Value) -> bool {
+    let kinds = ["ServiceMonitor", "PodMonitor", "PrometheusRule"];
+    object["apiVersion"] == "monitoring.coreos.com/v1"
+        && kinds.iter().any(|kind| object["kind"] == *kind)
+}
+
 /// The beginning of a text that a message quotes.
 fn quoted(mut text: String) -> String {
     text.truncate(text.floor_char_boundary(80));

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use krake_workload::scalers::scalers;
+use krake_workload::scalers::{scalers, scalers_of};
 use krake_workload::title;
 use serde_json::{Value, json};
 
@@ -14,23 +14,29 @@ pub(crate) fn scaled(
     manifests: &[Value],
     replicas: &BTreeMap<String, u32>,
 ) -> BTreeMap<String, u32> {
-    let targets =
-        scalers(manifests).map(|scaler| format!("{}/{}", scaler.target.0, scaler.target.1));
-    let counted = targets.filter_map(|target| {
+    let counted = scalers(manifests).filter_map(|scaler| {
+        let target = format!("{}/{}", scaler.target.0, scaler.target.1);
         let pods = replicas.get(&target).copied()?;
-        (pods > 0).then_some((target, pods))
+        (pods > 0 || scaler.to_zero).then_some((target, pods))
     });
     counted.collect()
 }
 
-/// Sets the number of pods of autoscaled objects, except those that the user has paused.
+/// Sets the number of pods of autoscaled objects, except those that the user has paused. Zero is no
+/// pause if the autoscaler may set it.
 pub(crate) fn start_with(manifests: &mut [Value], replicas: &BTreeMap<String, u32>) {
-    for manifest in manifests {
+    let wakes = |one| scalers_of(one, manifests).any(|scaler| scaler.to_zero);
+    let wakes = Vec::from_iter(
+        manifests
+            .iter()
+            .map(|one| replicas.contains_key(&title(one)) && wakes(one)),
+    );
+    for (manifest, wakes) in manifests.iter_mut().zip(wakes) {
         let pods = replicas.get(&title(manifest));
         // Indexing would add a `spec` to objects that have none.
         let spec = manifest.get_mut("spec").and_then(Value::as_object_mut);
         if let (Some(pods), Some(spec)) = (pods, spec)
-            && spec.get("replicas") != Some(&json!(0))
+            && (wakes || spec.get("replicas") != Some(&json!(0)))
         {
             spec.insert("replicas".to_owned(), json!(pods));
         }
@@ -71,6 +77,18 @@ mod tests {
         assert_eq!(scaled(&manifests(&[]), &none), none, "not observed yet");
         let paused = numbers(&[("Deployment/web", 0)]);
         assert_eq!(scaled(&manifests(&[]), &paused), none);
+    }
+
+    #[test]
+    fn a_new_copy_follows_keda_to_and_from_zero() {
+        let keda = json!({"kind": "ScaledObject", "spec": {"scaleTargetRef": {"name": "web"}}});
+        for (written, running) in [(2, 0), (0, 3)] {
+            let web = json!({"kind": "Deployment", "metadata": {"name": "web"}, "spec": {"replicas": written}});
+            let mut new = [web, keda.clone()];
+            let seen = scaled(&new, &[("Deployment/web".to_owned(), running)].into());
+            start_with(&mut new, &seen);
+            assert_eq!(new[0]["spec"]["replicas"], running);
+        }
     }
 
     #[test]

@@ -296,9 +296,6 @@ pub fn chores(
             _ if !volume.bound && reason == KeptReason::Moved => {
                 return Some(Chore::Delete(spec.volume));
             }
-            Some(object) if object.is_deleted && reason == KeptReason::Unowned => {
-                return Some(Chore::Withdraw(spec));
-            }
             Some(object) if object.is_deleted => return Some(Chore::Delete(spec.volume)),
             Some(object) if object.spec == spec => object,
             _ => return Some(Chore::Publish(spec)),

@@ -1,7 +1,8 @@
 //! The pods of applications, for their users: lists, events, logs, shells and ports.
 //!
 //! A namespace may also have pods of others. A pod belongs to an application if one of its owners,
-//! or else the pod itself, has the application's label.
+//! or else the pod itself, has the application's label. In a namespace that Krake has created, the
+//! other pods are listed too, because a hub may have created them. They have no shell.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -11,15 +12,20 @@ use http_body_util::BodyExt as _;
 use krake_driver::{
     Alteration, Answer, BackendError, Code, Dependent, DependentKind, Instance, Instances,
 };
+use krake_model::plain::APP;
 use krake_model::{AppKey, AppUid};
 use kube::ResourceExt as _;
 use kube::api::{ListParams, ObjectMeta};
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 
+use super::adoption::adopted;
+use super::projects::created_for;
 use super::{Inner, KubernetesBackend};
 use crate::cluster::{call, call_unless};
 use crate::kubevirt::{INSTANCE, console_of};
 use crate::ledger::UID_LABEL;
+use crate::movers::TRANSFER;
 use crate::movers::sidecar::{DEFAULT_CONTAINER, sole_neighbour};
 
 /// The most owners above a pod, as in operator's object, Deployment, ReplicaSet.
@@ -37,6 +43,15 @@ type Apps = BTreeMap<AppUid, (AppKey, String)>;
 
 pub(super) fn labelled(metadata: &ObjectMeta) -> Option<AppUid> {
     metadata.labels.as_ref()?.get(UID_LABEL)?.parse().ok()
+}
+
+/// Whether a pod without an application is neither a mover nor the rest of a removed workload.
+fn is_stray(pod: &ObjectMeta) -> bool {
+    let is_mover = pod
+        .labels
+        .as_ref()
+        .is_some_and(|all| all.contains_key(TRANSFER));
+    !is_mover && (pod.deletion_timestamp.is_none() || pod.owner_references.is_none())
 }
 
 impl Inner {
@@ -109,6 +124,25 @@ impl Inner {
         Ok(found)
     }
 
+    /// The application under which the pods of a place are listed that belong to none.
+    async fn host_of_strays(
+        &self,
+        place: &str,
+        apps: &Apps,
+    ) -> Result<Option<AppUid>, BackendError> {
+        let found = match self.read_namespace(place).await {
+            Err(error) if error.code == Code::Forbidden => None,
+            found => found?,
+        };
+        let is_created =
+            found.is_some_and(|it| created_for(&it).is_some() && adopted(&it).is_none());
+        let here = apps
+            .iter()
+            .filter(|(_, (_, own))| is_created && own == place);
+        let first = here.min_by_key(|(_, (app, _))| (app.name != APP, app.is_job()));
+        Ok(first.map(|(uid, _)| *uid))
+    }
+
     async fn pods(
         &self,
         namespace: Option<&str>,
@@ -127,6 +161,7 @@ impl Inner {
                     call("listing pods", api.list(&cached)).await?.items
                 }
             };
+            let mut host = None;
             for mut pod in found {
                 // The driver may not read the owners of a machine's pod.
                 let is_machine = pod
@@ -141,6 +176,11 @@ impl Inner {
                         .map(|(uid, _)| uid)
                         .or(own),
                 };
+                let is_stray = app.is_none() && is_stray(&pod.metadata);
+                if is_stray && host.is_none() {
+                    host = Some(self.host_of_strays(place, &apps).await?);
+                }
+                let app = app.or(host.flatten().filter(|_| is_stray));
                 let app = app.and_then(|uid| apps.get(&uid));
                 if let Some((app, _)) = app.filter(|(_, own)| own == place) {
                     pod.metadata.managed_fields = None;
@@ -166,6 +206,14 @@ impl Inner {
             let found = instance.pod["metadata"].get(field);
             found.and_then(Value::as_str).unwrap_or_default()
         };
+        let metadata = ObjectMeta::deserialize(&instance.pod["metadata"]).unwrap_or_default();
+        let is_own = labelled(&metadata).is_some() || self.root_of(&metadata).await?.is_some();
+        if !is_own && !["log", "events"].contains(&part) {
+            // The site's operator may have started it, with more privileges than users get.
+            let why =
+                "no manifest of the namespace has created this pod, so only its log can be read";
+            return Err(BackendError::new(Code::Forbidden, why));
+        }
         let (base, (mut head, ())) = (
             format!("/api/v1/namespaces/{}", text("namespace")),
             request.into_parts(),

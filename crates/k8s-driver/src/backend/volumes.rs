@@ -19,6 +19,7 @@ use kube::api::{
 };
 use serde_json::{Value, json};
 
+use super::adoption::adopted;
 use super::projects::created_for;
 use super::{Inner, KubernetesBackend};
 use crate::cluster::{call, call_unless};
@@ -50,14 +51,15 @@ fn kept(claim: &DynamicObject) -> Option<KeptVolume> {
     with_note(claim, keeping.ok()?)
 }
 
-/// A bound claim without an owner, in the namespace `of` of the federation.
-fn unowned(claim: &DynamicObject, of: &str) -> Option<KeptVolume> {
+/// A bound claim without an owner, in a namespace of the federation.
+fn unowned(claim: &DynamicObject, place: &DynamicObject) -> Option<KeptVolume> {
+    let source = adopted(place).map(|_| format!("Namespace/{}", place.name_any()));
     let keeping = Keeping {
-        app: AppKey::new(of, plain::APP),
+        app: AppKey::new(created_for(place)?, plain::APP),
         uid: claim.uid()?.parse().ok()?,
         epoch: Epoch::default(),
         claim: claim.name_any(),
-        source: String::new(),
+        source: source.unwrap_or_default(),
         reason: KeptReason::Unowned,
         since: Timestamp::from_millis(claim.creation_timestamp()?.0.as_millisecond()),
         until: None,
@@ -196,7 +198,10 @@ impl Inner {
         let (namespace, name) = volume.location.split_once('/').unwrap_or_default();
         let api = self.core(CLAIM, Some(namespace)).await?;
         let claim = call_unless(404, "reading a kept volume", api.get(name)).await?;
-        let is_it = |claim: &DynamicObject| kept(claim).is_some_and(|found| found.id == volume.id);
+        let is_it = |claim: &DynamicObject| {
+            let is_unowned = volume.keeping.reason == KeptReason::Unowned;
+            claim.uid().as_ref() == Some(&volume.id) && kept(claim).is_none() == is_unowned
+        };
         Ok((api, claim.filter(is_it)))
     }
 
@@ -333,7 +338,7 @@ impl Inner {
             let here = claims
                 .iter()
                 .filter(|one| one.metadata.namespace == place.metadata.name);
-            volumes.extend(here.filter_map(|claim| unowned(claim, created_for(&place)?)));
+            volumes.extend(here.filter_map(|claim| unowned(claim, &place)));
         }
         Ok(volumes)
     }

@@ -72,7 +72,9 @@ impl Directory {
         let is_named = !self.claims.contains_key(&of_host(host)) && apps.any(|app| app.rules(host));
         let named = || {
             is_named.then(|| {
-                format!("{host} belongs to another namespace, which has an Ingress for it")
+                format!(
+                    "{host} belongs to another namespace, which has an Ingress or a route for it"
+                )
             })
         };
         self.refusal(namespace, host).or_else(named)

@@ -299,14 +299,14 @@ impl App {
 
     /// Whether one of its objects names a host or a wildcard over it, or may come to.
     pub(crate) fn rules(&self, host: &str) -> bool {
-        let wildcard = hosts::wildcard_over(host).unwrap_or_default();
+        let wildcards = Vec::from_iter(hosts::wildcards_over(host));
         let all = [
             &self.ruled,
             &self.ruled_earlier,
             &self.offered.ingress_hosts,
         ];
         all.iter()
-            .any(|named| named.contains(host) || named.contains(&wildcard))
+            .any(|named| named.contains(host) || wildcards.iter().any(|one| named.contains(one)))
     }
 
     /// Whether its constraints allow a gateway to carry its public traffic.

@@ -1,6 +1,6 @@
 //! Which namespace may name a host in an Ingress or another route.
 
-use krake_workload::hosts::wildcard_over;
+use krake_workload::hosts::{DEEP, wildcards_over};
 
 use crate::Directory;
 use crate::claims::of_host;
@@ -8,15 +8,16 @@ use crate::claims::of_host;
 impl Directory {
     /// Like [`Directory::refusal`], for a host that an object names. That may be a wildcard.
     pub fn naming_refusal(&self, namespace: &str, host: &str) -> Option<String> {
-        let own = self.refusal(namespace, host);
-        if own.is_some() || !host.starts_with("*.") {
+        let written = host.replace(DEEP, "*.");
+        let own = self.refusal(namespace, &written);
+        if own.is_some() || !written.starts_with("*.") {
             return own;
         }
         let (prefix, zones) = (of_host(""), self.zones());
         let held = (self.claims.keys()).filter_map(|key| key.strip_prefix(&prefix));
         let all = held.chain(zones.iter().map(String::as_str));
-        let mut included = all.filter(|one| wildcard_over(one).as_deref() == Some(host));
+        let mut included = all.filter(|one| wildcards_over(one).any(|over| over == host));
         let why = included.find_map(|one| self.refusal(namespace, one))?;
-        Some(format!("{host} includes a name that is taken: {why}"))
+        Some(format!("{written} includes a name that is taken: {why}"))
     }
 }

@@ -92,6 +92,8 @@ features! {
     Transfers = 3,
     /// Moves and standbys of volumes that cannot be mounted twice.
     ColdTransfers = 4,
+    /// Objects for Prometheus in an application with `failover.mode: exclusive`.
+    ExclusiveMonitors = 4,
     /// A start from the volumes that a move has left, as from a standby.
     KeptStandby = 4,
     /// Volume objects for claims that belong to no application.

@@ -119,9 +119,9 @@ pub fn standby_of(
 pub fn protection(catalog: &Catalog, object: &Value) -> Option<String> {
     let spec = read(object)?.spec;
     let VolumeSpec { target, volume } = &spec;
-    if is_unowned(&spec) {
+    if is_unowned(&spec) && !volume.keeping.source.is_empty() {
         return Some(format!(
-            "Krake has not created the claim {} at {target}, and does not delete it: delete it in that cluster",
+            "the claim {} at {target} is in an adopted namespace, so Krake does not delete it: delete it in that cluster",
             volume.location
         ));
     }

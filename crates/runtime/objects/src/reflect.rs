@@ -63,6 +63,7 @@ struct Application {
 #[serde(default, rename_all = "camelCase")]
 struct Shown {
     copies: Vec<CopyStatus>,
+    addresses: Vec<String>,
     completed_jobs: Vec<String>,
     failed_jobs: Vec<String>,
     no_site_admits: bool,
@@ -326,6 +327,8 @@ impl Reflector {
             unsuitable: &failed.map(|one| one.candidates).unwrap_or_default(),
             objects,
             manifests,
+            exposed: krake_workload::list(&spec, "expose"),
+            addresses: &status.addresses,
             copies: &copies,
         };
         let mut changes = reflect(namespace, now());

@@ -4,6 +4,7 @@
 //! the others of the namespace from its sites, and mirrors both in memory, where lists and watches
 //! find them.
 
+mod endpoints;
 mod mirror;
 mod names;
 mod sites;
@@ -16,6 +17,7 @@ use krake_node_federation::federation::Federation;
 
 use crate::pods::SitePods;
 
+pub use self::endpoints::Endpoints;
 pub use self::mirror::{FIRST_REVISION, Mirror};
 pub use self::names::Origin;
 pub use self::sites::Sites;
@@ -25,6 +27,8 @@ pub use self::sites::Sites;
 pub struct Dependents {
     /// The way to the sites.
     pub sites: Arc<Sites>,
+    /// The endpoints of Services.
+    pub endpoints: Option<Arc<Endpoints>>,
     mirrors: Vec<Arc<Mirror>>,
 }
 
@@ -33,8 +37,14 @@ impl Dependents {
     pub fn new(federation: Federation, own: SitePods) -> Self {
         let sites = Arc::new(Sites::new(federation, own));
         let mirror = |of| Mirror::new(of, Arc::clone(&sites)).map(Arc::new);
-        let mirrors = DependentKind::ALL.into_iter().filter_map(mirror).collect();
-        Self { sites, mirrors }
+        let mirrors = Vec::from_iter(DependentKind::ALL.into_iter().filter_map(mirror));
+        let pods = mirrors.iter().find(|one| one.of == DependentKind::Pod);
+        let endpoints = pods.map(|pods| Arc::new(Endpoints::new(Arc::clone(pods))));
+        Self {
+            sites,
+            endpoints,
+            mirrors,
+        }
     }
 
     /// The mirror of a resource, if it has one.

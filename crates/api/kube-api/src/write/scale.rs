@@ -149,6 +149,10 @@ fn wanted(
         }
         _ => patched(schema, change, old, writer, query)?,
     };
+    if matches!(change, Change::Strategic(_)) {
+        // Ansible names the kind of the whole object, and Kubernetes accepts that.
+        (scale["apiVersion"], scale["kind"]) = (old["apiVersion"].clone(), old["kind"].clone());
+    }
     let mut own = target.clone();
     own.kind = Arc::clone(&SCALE);
     check_type(&SCALE, &scale)?;

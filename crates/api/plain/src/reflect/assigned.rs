@@ -50,7 +50,10 @@ pub(super) fn show(object: &mut Value, seen: &Seen<'_>, all: &[Value]) {
 /// autoscaler sets it there, or if it is an ignored field.
 fn follow_scaler(object: &mut Value, replicas: &Value, all: &[Value]) {
     let is_scaled = scalers_of(object, all).next().is_some() || leaves_replicas(object);
-    if is_scaled && object["spec"]["replicas"] != 0 && replicas.as_u64() > Some(0) {
+    // Zero is the user's pause, unless the autoscaler may set it.
+    let is_paused = (object["spec"]["replicas"] == 0 || *replicas == 0)
+        && !scalers_of(object, all).any(|scaler| scaler.to_zero);
+    if is_scaled && !is_paused && replicas.is_u64() {
         object["spec"]["replicas"] = replicas.clone();
     }
 }

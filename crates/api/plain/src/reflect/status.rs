@@ -3,6 +3,7 @@
 use krake_model::Timestamp;
 use krake_model::assignment::ObjectReport;
 use krake_model::condition::{ConditionType, Reason};
+use krake_workload::hosts::is_web_route;
 use krake_workload::list;
 use krake_workload::shipped::{has_ended, has_ended_as};
 use serde_json::{Value, json};
@@ -39,6 +40,7 @@ pub(super) fn show(object: &mut Value, seen: &Seen<'_>, now: Timestamp) {
         "Deployment" | "StatefulSet" | "DaemonSet" => summed(object, seen, now),
         "Job" | "Pod" if has_ended(object) => return,
         "Job" | "Pod" => of_run(object, seen, now),
+        CUSTOM if is_web_route(object) => of_route(seen),
         CUSTOM => of_custom(object, seen, now),
         _ => of_any(before, seen),
     };
@@ -60,6 +62,12 @@ pub(super) fn show(object: &mut Value, seen: &Seen<'_>, now: Timestamp) {
     translate(&mut status);
     let conditions = status.get_mut("conditions").and_then(Value::as_array_mut);
     conditions.into_iter().flatten().for_each(translate);
+    let parents = status.get_mut("parents").and_then(Value::as_array_mut);
+    let conditions = parents
+        .into_iter()
+        .flatten()
+        .filter_map(|one| one.get_mut("conditions")?.as_array_mut());
+    conditions.flatten().for_each(translate);
     // That condition is the federation's own.
     if let Some(stalled) = ConditionType::Stalled.of(object) {
         put_condition(&mut status, stalled.clone());
@@ -154,6 +162,14 @@ fn of_any(before: &Value, seen: &Seen<'_>) -> Value {
         status["loadBalancer"]["ingress"] = json!(addresses);
     }
     status
+}
+
+/// What the Gateways of a live site say. The new site of a route may have none.
+fn of_route(seen: &Seen<'_>) -> Value {
+    let mut live = seen.live.iter().map(|one| &one.status);
+    live.find(|one| one.is_object())
+        .cloned()
+        .unwrap_or_else(|| json!({"parents": []}))
 }
 
 /// The status that an operator has written. It is not ready while no live site has one.

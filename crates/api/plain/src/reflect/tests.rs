@@ -268,3 +268,97 @@ fn a_refused_role_and_a_version_for_which_no_site_has_room_get_a_warning() {
     let first = &warned(1)[0];
     assert!(first.starts_with("Deployment/web no site") && first.ends_with("oslo: too few cores"));
 }
+
+/// The first object after one site has reported on it.
+fn shown(namespace: Namespace<'_>, report: ObjectReport) -> Value {
+    let first = &namespace.objects[0];
+    let name = format!("{}/web", krake_workload::custom::qualified_kind(first));
+    let reports = BTreeMap::from([(name, report)]);
+    let copy = SiteCopy {
+        site: "oslo",
+        standing: Counts,
+        state: Ready,
+        objects: Some(&reports),
+        has_newest: true,
+    };
+    let copies = &[copy];
+    let mut written = super::reflect(
+        Namespace {
+            copies,
+            ..namespace
+        },
+        NOW,
+    )
+    .written
+    .into_iter();
+    written
+        .find(|one| title(one) == title(first))
+        .unwrap_or_else(|| first.clone())
+}
+
+#[test]
+fn replicas_follow_keda_to_and_from_zero_and_zero_pauses_another_autoscaler() {
+    let target = json!({"scaleTargetRef": {"kind": "Deployment", "name": "web"}});
+    for (scaler, written, at_site, expected) in [
+        ("ScaledObject", 2, 0, 0),
+        ("ScaledObject", 0, 3, 3),
+        ("HorizontalPodAutoscaler", 2, 0, 2),
+        ("HorizontalPodAutoscaler", 0, 3, 0),
+    ] {
+        let mut objects = [deployment("web"), object(scaler, &target)];
+        objects[0]["spec"]["replicas"] = written.into();
+        let namespace = Namespace {
+            objects: &objects,
+            ..Namespace::default()
+        };
+        let shown = shown(
+            namespace,
+            report(2, json!({}), json!({"replicas": at_site})),
+        );
+        assert_eq!(shown["spec"]["replicas"], expected, "{scaler} {written}");
+    }
+}
+
+#[test]
+fn an_ingress_has_its_name_in_the_zone_while_it_is_published() {
+    let mut objects = [object("Ingress", &json!({"rules": [{"host": "a.org"}]}))];
+    let addresses = &["a.org", "api.shop.zone", "web.shop.zone"].map(str::to_owned);
+    for (entry, expected) in [
+        (json!({"ingress": "web"}), json!("web.shop.zone")),
+        (
+            json!({"service": "api", "hosts": ["a.org"]}),
+            json!("api.shop.zone"),
+        ),
+        (json!({"service": "api"}), Value::Null),
+    ] {
+        let namespace = Namespace {
+            objects: &objects,
+            exposed: &[entry],
+            addresses,
+            ..Namespace::default()
+        };
+        objects[0] = shown(namespace, report(2, Value::Null, Value::Null));
+        assert_eq!(
+            objects[0]["status"]["loadBalancer"]["ingress"][0]["hostname"],
+            expected
+        );
+    }
+}
+
+#[test]
+fn a_route_has_only_the_status_of_its_present_site() {
+    let mut objects = [object("HTTPRoute", &json!({}))];
+    objects[0]["apiVersion"] = "gateway.networking.k8s.io/v1".into();
+    let accepted = |generation: i64| json!({"parents": [{"conditions": [{"type": "Accepted", "observedGeneration": generation}]}]});
+    for (at_site, expected) in [
+        (accepted(1), accepted(2)),
+        (Value::Null, json!({"parents": []})),
+    ] {
+        let namespace = Namespace {
+            objects: &objects,
+            ..Namespace::default()
+        };
+        objects[0] = shown(namespace, report(2, at_site, Value::Null));
+        assert_eq!(objects[0]["status"], expected);
+    }
+}

@@ -5,6 +5,7 @@ use krake_kube_api::Column;
 use krake_model::condition::ConditionType;
 use krake_model::jobs::{JobState, JobStatus};
 use krake_model::legacy::{self, Saving};
+use krake_workload::list;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
@@ -17,6 +18,38 @@ pub(super) fn age() -> Column {
         "Time since the object was created.",
     )
     .date()
+}
+
+/// The ready addresses of Endpoints or of an EndpointSlice.
+pub(super) fn endpoints() -> Column {
+    const NAMED_MAX: usize = 3;
+    Column::computed("Endpoints", "The addresses of the ready pods.", |object| {
+        let of_subsets = list(object, "subsets").iter().flat_map(|subset| {
+            list(subset, "addresses")
+                .iter()
+                .map(move |one| (&one["ip"], subset))
+        });
+        let ready = list(object, "endpoints")
+            .iter()
+            .filter(|one| one["conditions"]["ready"] == true);
+        let all = of_subsets.chain(ready.map(|one| (&one["addresses"][0], object)));
+        let all = Vec::from_iter(all.flat_map(|(ip, of)| {
+            let ip = ip.as_str().unwrap_or_default();
+            list(of, "ports")
+                .iter()
+                .map(move |port| format!("{ip}:{}", port["port"]))
+        }));
+        match all.len() {
+            0 => "<none>".into(),
+            1..=NAMED_MAX => all.join(",").into(),
+            count => format!(
+                "{} + {} more...",
+                all[..NAMED_MAX].join(","),
+                count - NAMED_MAX
+            )
+            .into(),
+        }
+    })
 }
 
 /// The different values of a field in the active copies, such as `dresden,oslo,paris,+2`.

@@ -29,7 +29,7 @@ type Absent = (
     &'static str,
 );
 
-/// The kinds in namespaces that clients expect, and of which the federation has no objects.
+/// The kinds in namespaces that clients expect, and of which the catalog has no objects.
 #[rustfmt::skip]
 const IN_NAMESPACE: [Absent; 6] = [
     ("",                          "Endpoints",             "endpoints",              "ep",     ADVICE),
@@ -76,11 +76,14 @@ pub fn referred() -> impl Iterator<Item = (Kind, &'static str)> {
     let known = |namespaced: bool| {
         move |(group, name, plural, short, advice): Absent| {
             let short = Vec::from_iter((!short.is_empty()).then_some(short));
-            let kind = Kind {
+            let mut kind = Kind {
                 group: group.to_owned(),
                 read_only: false,
                 ..kind(name, plural, &short, namespaced)
             };
+            if name.starts_with("Endpoint") {
+                kind.columns = vec![super::columns::endpoints(), super::columns::age()];
+            }
             (kind, advice)
         }
     };

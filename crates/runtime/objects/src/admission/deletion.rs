@@ -1,5 +1,6 @@
 //! Checks deletions, and says what they wait for.
 
+use krake_kube_api::service::OF_COLLECTION;
 use krake_kube_api::{ApiError, Hold, Kind};
 use krake_kube_kinds::object::name;
 use krake_model::command::Action;
@@ -31,6 +32,14 @@ pub fn hold(class: Class, object: &Value, options: &Value) -> Result<Hold, ApiEr
         Class::Application if orphans => Err(ApiError::forbidden(
             "an application cannot be deleted without its objects at the sites: leave `--cascade=orphan` out",
         )),
+        Class::Volume
+            if options[OF_COLLECTION] == true && object["spec"]["reason"] == "Unowned" =>
+        {
+            Err(ApiError::forbidden(format!(
+                "no manifest has the claim of the volume {}, so it is deleted only by its name",
+                name(object)
+            )))
+        }
         Class::Site => Ok(Hold {
             // Sites that joined with an older version do not have it.
             finalizers: vec![MEMBER_FINALIZER.to_owned()],

@@ -75,6 +75,7 @@ pub(crate) fn check_level(
     let mut used = of_data
         .into_iter()
         .chain(cold)
+        .chain(exclusive_monitor(object).map(|field| (field, Feature::ExclusiveMonitors)))
         .chain(field)
         .chain(machine)
         .chain(ready_port)
@@ -84,6 +85,15 @@ pub(crate) fn check_level(
         Some((field, feature)) => Err(Cause::new(field, feature.needs())),
         None => Ok(()),
     }
+}
+
+/// The manifest for which an older owner would find the failover mode invalid.
+pub(super) fn exclusive_monitor(application: &Value) -> Option<String> {
+    let at = manifests_of(application)
+        .iter()
+        .position(krake_workload::is_monitor)?;
+    (application["spec"]["failover"]["mode"] == "exclusive")
+        .then(|| format!("spec.source.manifests[{at}]"))
 }
 
 /// The field of the defaults for which an older node would ignore all of them.

@@ -16,7 +16,7 @@ use krake_workload::{shipped, title};
 use serde_json::{Value, json};
 
 use super::{Checks, Class, Write};
-use crate::admission::{contents, full_names, jobs, traffic};
+use crate::admission::{contents, full_names, jobs, moves, traffic};
 use crate::plain::stored;
 use crate::store::account;
 use crate::store::derived::origin;
@@ -161,6 +161,9 @@ impl Checks {
         let mut faults = contents::new_faults(before, after);
         faults.extend(traffic::early_offer(federation, before, after));
         faults.extend(jobs::new_fault(catalog, before, after));
+        let monitor = moves::exclusive_monitor(after)
+            .filter(|_| !Feature::ExclusiveMonitors.is_allowed(catalog));
+        faults.extend(monitor.map(|field| Cause::new(field, Feature::ExclusiveMonitors.needs())));
         let mut causes = conflicts(
             federation,
             &self.defaults,

@@ -57,9 +57,8 @@ pub fn obstacle(object: &Value, status: &ApplicationStatus) -> Option<String> {
     copying::obstacle(manifests, &status.claims).or_else(|| {
         let why = copying::mounted_once(manifests).filter(|_| !has_consent)?;
         let (namespace, name) = super::plain::names(object);
-        let patch = r#"{"spec":{"migration":{"copyAfterStop":true}}}"#;
         Some(format!(
-            "{why} (kubectl patch application {name} -n {namespace} --type merge -p '{patch}')"
+            "{why} (krakectl set {name} -n {namespace} --copy-after-stop)"
         ))
     })
 }

@@ -48,6 +48,7 @@ impl Checks {
             }
             Class::Custom => {
                 warnings = plain::warnings(federation, object);
+                warnings.extend(ingresses::unpublished(federation, old, object).await);
                 let known = custom::outline(self.catalog(), &resource(kind));
                 let is_optional = known.is_some_and(|one| one.annotation(OPTIONAL) == Some("true"));
                 if old.is_none() && !is_optional && !is_marked_optional(object) {

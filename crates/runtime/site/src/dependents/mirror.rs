@@ -65,12 +65,10 @@ impl Mirror {
             DependentKind::Claim => &["StatefulSet"],
         };
         let owners = owners.iter().copied().filter_map(krake_kube_kinds::find);
-        // Revisions of another node, or of an earlier start, must not be taken for this mirror's.
-        let revision = FIRST_REVISION + (now().as_millis().unsigned_abs() << 20);
         Some(Self {
             of,
             kind: krake_kube_kinds::find(of.name())?,
-            store: Arc::new(MemoryStore::new(None, revision, Vec::new()).with_events(EVENTS_MAX)),
+            store: new_store(),
             sites,
             owners: owners.collect(),
             collected: Mutex::default(),
@@ -79,7 +77,7 @@ impl Mirror {
     }
 
     /// The objects of a kind in this node's replica, with those that Applications show.
-    fn in_catalog(&self, kind: &Kind, namespace: Option<&str>) -> Vec<Value> {
+    pub(super) fn in_catalog(&self, kind: &Kind, namespace: Option<&str>) -> Vec<Value> {
         let catalog = &self.sites.federation.catalog;
         let prefix = records::object_key(&kind.plural, namespace.unwrap_or_default(), "");
         let groups = catalog.shard_groups().into_iter();
@@ -112,11 +110,7 @@ impl Mirror {
 
     /// The mirrored objects of a namespace.
     pub async fn objects(&self, namespace: Option<&str>) -> Vec<Arc<Value>> {
-        let listing = self
-            .store
-            .list(&self.kind, within(namespace), Freshness::Any);
-        // A store in memory can always list.
-        listing.await.unwrap_or_default().objects().collect()
+        objects_in(&self.store, &self.kind, namespace).await
     }
 
     /// Finds a mirrored object by the name that is shown, or by one with its site.
@@ -291,32 +285,7 @@ impl Mirror {
             let objects = all.entry(name).or_default();
             stored.into_values().for_each(|one| join(objects, one));
         }
-        self.replace(self.objects(namespace).await, all).await;
-    }
-
-    /// Writes the differences. These writes cannot fail, because no others run beside them.
-    async fn replace(&self, before: Vec<Arc<Value>>, mut now: BTreeMap<String, Named>) {
-        let (store, kind) = (&self.store, &self.kind);
-        for old in before {
-            let (namespace, name) = (text(&old, "namespace"), text(&old, "name"));
-            // A watch must see the end of an object, also if another one has its name by now.
-            let is_same = |new: &Value| text(new, "uid") == text(&old, "uid");
-            let objects = now.get_mut(namespace);
-            let objects = objects.filter(|objects| objects.get(name).is_some_and(is_same));
-            let Some(mut new) = objects.and_then(|objects| objects.remove(name)) else {
-                let _ = store
-                    .remove(kind, Some(namespace), name, revision_of(&old))
-                    .await;
-                continue;
-            };
-            new["metadata"]["resourceVersion"] = old["metadata"]["resourceVersion"].clone();
-            if new != *old {
-                let _ = store.update(kind, new, revision_of(&old)).await;
-            }
-        }
-        for new in now.into_values().flat_map(Named::into_values) {
-            let _ = store.create(kind, new).await;
-        }
+        replace(&self.store, &self.kind, self.objects(namespace).await, all).await;
     }
 
     /// Forgets the namespaces that no user has asked for within [`KEPT_TIME`].
@@ -337,8 +306,53 @@ impl Mirror {
             found.retain(|namespace, _| is_asked(namespace));
             let mut objects = self.objects(None).await;
             objects.retain(|object| !is_asked(text(object, "namespace")));
-            self.replace(objects, BTreeMap::new()).await;
+            replace(&self.store, &self.kind, objects, BTreeMap::new()).await;
         }
+    }
+}
+
+pub(super) fn new_store() -> Arc<MemoryStore> {
+    // Revisions of another node, or of an earlier start, must not be taken for this store's.
+    let revision = FIRST_REVISION + (now().as_millis().unsigned_abs() << 20);
+    Arc::new(MemoryStore::new(None, revision, Vec::new()).with_events(EVENTS_MAX))
+}
+
+pub(super) async fn objects_in(
+    store: &MemoryStore,
+    kind: &Kind,
+    namespace: Option<&str>,
+) -> Vec<Arc<Value>> {
+    let listing = store.list(kind, within(namespace), Freshness::Any);
+    // A store in memory can always list.
+    listing.await.unwrap_or_default().objects().collect()
+}
+
+/// Writes the differences. These writes cannot fail, because no others run beside them.
+pub(super) async fn replace(
+    store: &MemoryStore,
+    kind: &Kind,
+    before: Vec<Arc<Value>>,
+    mut now: BTreeMap<String, Named>,
+) {
+    for old in before {
+        let (namespace, name) = (text(&old, "namespace"), text(&old, "name"));
+        // A watch must see the end of an object, also if another one has its name by now.
+        let is_same = |new: &Value| text(new, "uid") == text(&old, "uid");
+        let objects = now.get_mut(namespace);
+        let objects = objects.filter(|objects| objects.get(name).is_some_and(is_same));
+        let Some(mut new) = objects.and_then(|objects| objects.remove(name)) else {
+            let _ = store
+                .remove(kind, Some(namespace), name, revision_of(&old))
+                .await;
+            continue;
+        };
+        new["metadata"]["resourceVersion"] = old["metadata"]["resourceVersion"].clone();
+        if new != *old {
+            let _ = store.update(kind, new, revision_of(&old)).await;
+        }
+    }
+    for new in now.into_values().flat_map(Named::into_values) {
+        let _ = store.create(kind, new).await;
     }
 }
 

@@ -1,0 +1,61 @@
+//! Reads of Endpoints and EndpointSlices.
+
+use std::sync::Arc;
+
+use axum::extract::Request;
+use axum::response::Response;
+use krake_access::rbac::Wanted;
+use krake_kube_api::ApiError;
+use krake_kube_api::service::asked::Asked;
+use krake_kube_api::service::failure;
+use krake_node_site::dependents::FIRST_REVISION;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{revision_in, service, with_warnings};
+use crate::api::Shared;
+use crate::api::guard::Admitted;
+use crate::api::limits::hold;
+
+/// The permission to see the endpoints that a request reads. A user without it gets an empty list.
+pub(in crate::api) fn permission(asked: &Asked) -> Option<Wanted> {
+    let is_read = ["get", "list", "watch"].contains(&&*asked.verb);
+    let is_meant = asked.is_referred && ["endpoints", "endpointslices"].contains(&&*asked.resource);
+    let wanted = Wanted::new(&asked.verb, &asked.group, &asked.resource);
+    let namespace = asked.namespace.as_deref().unwrap_or_default();
+    (is_read && is_meant).then(|| wanted.of(namespace, asked.name.as_deref().unwrap_or_default()))
+}
+
+/// Whether a request reads endpoints, and may see them.
+pub(in crate::api) fn is_read(admitted: &Admitted, asked: &Asked) -> bool {
+    permission(asked).is_some_and(|wanted| wanted == admitted.wanted)
+}
+
+/// Answers such a request.
+pub(in crate::api) async fn answer(shared: &Shared, asked: &Asked, request: Request) -> Response {
+    let parts = &shared.parts;
+    let kind = parts
+        .service
+        .registry
+        .find(&asked.group, "v1", &asked.resource);
+    let Some((kind, endpoints)) = kind.zip(parts.dependents.endpoints.clone()) else {
+        return shared.empty.handle(request).await;
+    };
+    let warnings = endpoints.refresh(&kind, asked.namespace.as_deref()).await;
+    let own = FIRST_REVISION..=endpoints.store.revision();
+    if revision_in(&request).is_some_and(|revision| !own.contains(&revision)) {
+        return failure(&ApiError::gone(
+            "this resourceVersion is from another node: list again",
+        ));
+    }
+    let service = service(
+        shared,
+        Arc::clone(&endpoints.store) as _,
+        parts.service.waiting.clone(),
+    );
+    let response = with_warnings(service.handle(request).await, &warnings);
+    if asked.verb != "watch" {
+        return response;
+    }
+    let following = tokio::spawn(endpoints.follow(kind, asked.namespace.clone()));
+    response.map(|body| hold(body, AbortOnDropHandle::new(following)))
+}

@@ -184,7 +184,12 @@ fn a_resumed_job_waits_behind_a_namespace_with_a_smaller_share() {
         (states(net)[1] == ["young"]).then_some(())
     });
     node(net).delete(&["jobs", "first"]);
-    runs.until(1, SOON, |run| run.name == "young");
+    wait_for("the other namespace starts", SOON, || {
+        states(net)[0]
+            .iter()
+            .any(|name| name == "young")
+            .then_some(())
+    });
     waits();
     node(net).delete(&["jobs", "second"]);
     runs.until(2, SOON, |run| run.name == "paused");

@@ -6,7 +6,7 @@ use std::time::Duration;
 use krake_tests::apps::{ctl, node};
 use krake_tests::helm::Helm;
 use krake_tests::{Testnet, refused, succeeded, wait_for};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::reader::{Reader, commands, page};
 
@@ -14,7 +14,7 @@ const SOON: Duration = Duration::from_secs(60);
 
 #[test]
 fn the_printed_commands_publish_two_ingresses() {
-    let net = Testnet::small(&["--sites", "1"]);
+    let net = Testnet::small(&["--sites", "1", "--gateways"]);
     let site = &net.sites()[0];
     let run = |line: &str| succeeded(&site.kubectl(&Vec::from_iter(line.split(' '))));
     let ingress = |name: &str| {
@@ -51,7 +51,7 @@ fn the_printed_commands_publish_two_ingresses() {
 
 #[test]
 fn the_page_leads_from_a_chart_to_https_one_country_and_two_sites() {
-    let net = &Testnet::small(&["--sites", "3"]);
+    let net = &Testnet::small(&["--sites", "3", "--gateways"]);
     let site = node(net);
     let text = page("docs/publish-a-chart.md")
         .replace("./chart", "examples/chart")
@@ -109,7 +109,7 @@ fn the_page_leads_from_a_chart_to_https_one_country_and_two_sites() {
 
 #[test]
 fn a_chart_with_data_and_a_service_monitor_gets_its_policy_by_flags() {
-    let net = &Testnet::small(&["--sites", "2", "--no-gateways"]);
+    let net = &Testnet::small(&["--sites", "2"]);
     let mut definition = krake_tests::custom::definition("ServiceMonitor");
     definition["metadata"] = json!({"name": "servicemonitors.monitoring.coreos.com",
         "annotations": {"krake.dev/optional": "true"}});
@@ -124,6 +124,9 @@ fn a_chart_with_data_and_a_service_monitor_gets_its_policy_by_flags() {
         &ctl(net, "set --sites 2"),
         &["--volumes each", "--jobs once|each"],
     );
+    assert!(succeeded(&ctl(net, "expose svc/db")).contains("is not reachable yet"));
+    succeeded(&ctl(net, "expose svc/db --remove"));
+    refused(&ctl(net, "expose svc/db --port 1"), &["--port names"]);
     refused(&ctl(net, "set db --sites 2"), &["leave the name out"]);
     let said = succeeded(&ctl(net, "set -L country=DE --dry-run"));
     assert!(
@@ -133,4 +136,30 @@ fn a_chart_with_data_and_a_service_monitor_gets_its_policy_by_flags() {
     succeeded(&ctl(net, "set --failover exclusive"));
     succeeded(&ctl(net, "set --failover immediate"));
     assert!(succeeded(&ctl(net, "set -o yaml")).contains("mode: prompt"));
+}
+
+#[test]
+fn the_secrets_for_flux_and_argo_cd_reach_a_node() {
+    let net = &Testnet::small(&["--sites", "1"]);
+    let (site, scratch) = (node(net), tempfile::tempdir().unwrap());
+    let file = scratch.path().join("file");
+    let data_of = |command: &str| {
+        std::fs::write(&file, ctl(net, command).stdout).unwrap();
+        let path = file.to_str().unwrap();
+        let read = site.kubectl(&["create", "--dry-run=client", "-o", "json", "-f", path]);
+        serde_json::from_slice::<Value>(&read.stdout).unwrap()["stringData"].take()
+    };
+    let argo = data_of("config argocd-secret --namespaces a,b");
+    let config: Value = serde_json::from_str(argo["config"].as_str().unwrap()).unwrap();
+    let tls = &config["tlsClientConfig"];
+    let of_argo = json!({"current-context": "a", "contexts": [{"name": "a", "context": {"cluster": "a", "user": "a"}}],
+        "users": [{"name": "a", "user": {"token": config["bearerToken"]}}],
+        "clusters": [{"name": "a", "cluster": {"server": argo["server"],
+            "tls-server-name": tls["serverName"], "certificate-authority-data": tls["caData"]}}]});
+    assert_eq!(argo["namespaces"], "a,b");
+    let flux = data_of("config flux-secret");
+    for kubeconfig in [flux["value.yaml"].as_str().unwrap(), &of_argo.to_string()] {
+        std::fs::write(&file, kubeconfig).unwrap();
+        succeeded(&Helm::Four.run_with(&file, "list"));
+    }
 }

@@ -40,7 +40,7 @@ use crate::table;
 use crate::write::{self, Change};
 
 /// Set in the options of a deletion if the client has not named the object.
-pub const OF_COLLECTION: &str = "krake.dev/collection";
+pub const OF_COLLECTION: &str = "isOfCollection";
 
 /// Checks and completes what clients write.
 #[async_trait]

@@ -31,6 +31,7 @@ pub enum Action<'a> {
     CopyData(&'a str),
     AbandonData(&'a str),
     UseKept(&'a str),
+    Set(&'a str),
     Volumes,
     DeleteVolume(&'a str),
 }
@@ -68,6 +69,10 @@ impl AppKey {
             Action::CopyData(site) => format!("move {app} --to {site} --copy-data"),
             Action::AbandonData(site) => format!("move {app} --to {site} --abandon-data"),
             Action::UseKept(site) => format!("move {app} --to {site} --use-kept-volumes"),
+            Action::Set(flags) if name == crate::plain::APP => {
+                format!("set -n {namespace} {flags}")
+            }
+            Action::Set(flags) => format!("set {app} {flags}"),
             Action::Volumes => format!("get volumes -n {namespace}"),
             Action::DeleteVolume(volume) => format!("delete volume {volume} -n {namespace}"),
         };

@@ -79,10 +79,12 @@ pub fn wildcard_over(host: &str) -> Option<String> {
     Some(format!("*.{}", host.split_once('.')?.1))
 }
 
-/// All wildcards that include a host.
+/// All wildcards that include a host. One over a top-level domain covers a single label, so that it
+/// cannot keep all other namespaces from their names.
 pub fn wildcards_over(host: &str) -> impl Iterator<Item = String> {
     let domains = host.match_indices('.').map(|(dot, _)| &host[dot + 1..]);
     domains
+        .filter(|domain| domain.contains('.'))
         .map(|domain| format!("{DEEP}{domain}"))
         .chain(wildcard_over(host))
 }

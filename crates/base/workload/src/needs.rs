@@ -122,16 +122,22 @@ impl Needs {
         Some(counts.into_iter().flatten().fold(all.pods, u64::min))
     }
 
-    fn add_pods(&mut self, manifest: &Value, is_scaled: bool) -> Result<(), Unreadable> {
+    fn add_pods(
+        &mut self,
+        manifest: &Value,
+        scaler: Option<&Scaler<'_>>,
+    ) -> Result<(), Unreadable> {
         if is_machine(manifest) {
             let machine = Machine::read(manifest)?;
             self.resources = self.resources.saturating_add(&machine.resources());
             self.largest = self.largest.max(&machine.largest());
             self.kinds.extend(machine.image_kind());
         }
-        let Some(pods) = pods_of(manifest)? else {
+        let Some(mut pods) = pods_of(manifest)? else {
             return Ok(());
         };
+        // An idle workload has to be able to wake up at its site.
+        pods.count = pods.count.max(scaler.is_some_and(|it| it.to_zero).into());
         let spec = &pods.template["spec"];
         let requests = Requests::of(spec, &Value::Null);
         if let Some(wrong) = requests.unreadable.iter().find(|wrong| is_refused(wrong)) {
@@ -149,7 +155,7 @@ impl Needs {
         }
         let all = requests.resources().times(pods.count);
         self.resources = self.resources.saturating_add(&all);
-        if is_scaled {
+        if scaler.is_some() {
             self.scaled = self.scaled.saturating_add(&all);
         } else if pods.in_turn && pods.count > 0 {
             let one = requests.resources();
@@ -182,15 +188,15 @@ pub fn needs_of(manifests: &[Value]) -> Result<Needs, Vec<(String, String)>> {
         if !own.contains(&kind) && !may_lack {
             needs.kinds.insert(kind);
         }
-        let is_scaled = scalers.iter().any(|scaler| scaler.scales(manifest));
+        let scaler = scalers.iter().find(|scaler| scaler.scales(manifest));
         let part = if has_end(manifest) {
             needs.runs.push((digest(manifest), Needs::default()));
             needs.runs.last_mut()
         } else {
             needs.runs.first_mut()
         };
-        let added = part.map_or(Ok(()), |(_, part)| part.add_pods(manifest, is_scaled));
-        if let Err(Unreadable { path, message }) = added.and(needs.add_pods(manifest, is_scaled)) {
+        let added = part.map_or(Ok(()), |(_, part)| part.add_pods(manifest, scaler));
+        if let Err(Unreadable { path, message }) = added.and(needs.add_pods(manifest, scaler)) {
             errors.push((format!("spec.source.manifests[{index}]{path}"), message));
         }
     }
@@ -307,6 +313,13 @@ mod tests {
         };
         assert_eq!([most(&both), most(&both[..1])], [Some(9), None]);
         assert_eq!(needs_of(&both).unwrap().with_pods(6).cpu_millis, 600);
+        let keda = json!({"apiVersion": "keda.sh/v1alpha1", "kind": "ScaledObject",
+            "spec": {"scaleTargetRef": {"name": "web"}}});
+        let idle = needs_of(&[workload_of("Deployment", 0), keda]).unwrap();
+        assert_eq!(
+            [idle.resources.cpu_millis, idle.largest.cpu_millis],
+            [100; 2]
+        );
     }
 
     #[test]

@@ -43,6 +43,11 @@ impl<'a> Scaler<'a> {
         })
     }
 
+    /// The pods for which a site needs capacity. An idle workload has to be able to wake up.
+    pub fn needed(&self) -> u64 {
+        self.least.max(u64::from(self.to_zero))
+    }
+
     /// Whether it scales the object of this manifest. Kubernetes also finds a kind in lower case.
     pub fn scales(&self, manifest: &Value) -> bool {
         let kind = manifest["kind"].as_str().unwrap_or_default();

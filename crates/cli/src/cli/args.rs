@@ -733,6 +733,21 @@ pub enum ConfigCommand {
         #[arg(long, value_name = "HOST:PORT")]
         shared_name: Option<String>,
     },
+    /// Print the Secret with which Flux deploys to the federation, with your token
+    ///
+    /// Apply it beside the Kustomization or HelmRelease, and name it in spec.kubeConfig.secretRef.
+    FluxSecret(super::gitops::SecretArgs),
+    /// Print the cluster Secret with which Argo CD deploys to the federation, with your token
+    ///
+    /// Apply it in Argo CD's namespace. The token's user needs the role `admin` in each namespace.
+    ArgocdSecret {
+        /// The Secret.
+        #[command(flatten)]
+        secret: super::gitops::SecretArgs,
+        /// The namespaces that it manages, separated by commas [default: the current one]
+        #[arg(long, value_delimiter = ',', value_name = "NS")]
+        namespaces: Vec<String>,
+    },
     /// Print the token of a login for kubectl, and renew it if necessary
     #[command(hide = true)]
     Credential {

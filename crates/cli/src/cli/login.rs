@@ -461,6 +461,16 @@ fn user_of(session: &Session) -> Outcome<Value> {
 /// # Errors
 /// When no node answers, or there are no credentials.
 pub async fn kubeconfig(session: &Session, shared: Option<&str>) -> Outcome {
+    session
+        .ui
+        .out(&to_yaml(&kubeconfig_of(session, shared).await?))
+}
+
+/// The kubeconfig of a session. Its first cluster is that of the current context.
+///
+/// # Errors
+/// When no node answers, or there are no credentials.
+pub async fn kubeconfig_of(session: &Session, shared: Option<&str>) -> Outcome<Value> {
     let user = user_of(session)?;
     let name = Identity::of(&session.client).await?.name;
     let mut entrance = entrance(&session.client).await?;
@@ -489,12 +499,12 @@ pub async fn kubeconfig(session: &Session, shared: Option<&str>) -> Outcome {
     let contexts = servers.iter().map(|(name, _)| {
         json!({"name": name, "context": {"cluster": name, "user": user_name, "namespace": session.namespace}})
     });
-    session.ui.out(&to_yaml(&json!({
+    Ok(json!({
         "apiVersion": "v1",
         "kind": "Config",
         "clusters": clusters.collect::<Vec<_>>(),
         "contexts": contexts.collect::<Vec<_>>(),
         "users": [{"name": user_name, "user": user}],
         "current-context": servers.first().map(|(name, _)| name),
-    })))
+    }))
 }

@@ -214,7 +214,10 @@ pub fn config(global: &Global, ui: Ui, command: &ConfigCommand) -> Outcome {
             ui.out(&format!("context {name} {word}"))
         }
         // These need a node or a provider.
-        ConfigCommand::Kubeconfig { .. } | ConfigCommand::Credential { .. } => Ok(()),
+        ConfigCommand::Kubeconfig { .. }
+        | ConfigCommand::FluxSecret(_)
+        | ConfigCommand::ArgocdSecret { .. }
+        | ConfigCommand::Credential { .. } => Ok(()),
         ConfigCommand::DeleteContext { name } => {
             file.select(Some(name), &path)?;
             for stored in file

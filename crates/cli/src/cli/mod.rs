@@ -17,6 +17,7 @@ mod doctor;
 pub(crate) mod exit;
 mod format;
 mod get;
+mod gitops;
 mod kinds;
 mod login;
 mod manage;
@@ -166,7 +167,11 @@ async fn run_alone(cli: &Cli, ui: Ui) -> Option<Outcome> {
         Command::Login(arguments) => login::run(&cli.global, ui, arguments).await,
         Command::Seal(arguments) => seal::run(&cli.global, ui, arguments).await,
         Command::Init(arguments) => manage::init(ui, arguments),
-        Command::Config(ConfigCommand::Kubeconfig { .. }) => return None,
+        Command::Config(
+            ConfigCommand::Kubeconfig { .. }
+            | ConfigCommand::FluxSecret(_)
+            | ConfigCommand::ArgocdSecret { .. },
+        ) => return None,
         Command::Config(ConfigCommand::Credential { file }) => {
             login::print_credential(ui, file).await
         }
@@ -197,6 +202,10 @@ async fn run_at_node(session: &Session, command: &Command) -> Outcome {
         Command::Report(arguments) => savings::run(session, arguments).await,
         Command::Config(ConfigCommand::Kubeconfig { shared_name }) => {
             login::kubeconfig(session, shared_name.as_deref()).await
+        }
+        Command::Config(ConfigCommand::FluxSecret(secret)) => secret.for_flux(session).await,
+        Command::Config(ConfigCommand::ArgocdSecret { secret, namespaces }) => {
+            secret.for_argo(session, namespaces).await
         }
         Command::Status(arguments) => status::run(session, arguments).await,
         Command::Doctor(arguments) => doctor::run(session, arguments).await,

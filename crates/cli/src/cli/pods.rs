@@ -65,8 +65,9 @@ impl Pod {
         encode(named.unwrap_or(if marked.is_empty() { first } else { marked }))
     }
 
-    /// Lower is better: pods that run, stay and are ready come first.
-    fn rank(&self) -> [bool; 3] {
+    /// Lower is better: pods that run, stay and are ready come first. One without an owner may have
+    /// no shell.
+    fn rank(&self) -> [bool; 4] {
         let mut conditions = self.0["status"]["conditions"]
             .as_array()
             .into_iter()
@@ -77,6 +78,7 @@ impl Pod {
             self.text("/status/phase") != "Running",
             is_ending,
             !is_ready,
+            self.0["metadata"]["ownerReferences"].is_null(),
         ]
     }
 }

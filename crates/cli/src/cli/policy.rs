@@ -90,10 +90,13 @@ fn with_help(error: ClientError, help: impl Fn(&ClientError) -> Vec<&'static str
     failure
 }
 
+fn flag_for(field: &str) -> Option<&'static str> {
+    FLAGS.iter().find(|it| field.ends_with(it.0)).map(|it| it.1)
+}
+
 fn flags_for(error: &ClientError) -> Vec<&'static str> {
     let causes = error.refusal().into_iter().flat_map(|it| &it.causes);
-    let flags = causes.filter_map(|cause| FLAGS.iter().find(|it| cause.field.ends_with(it.0)));
-    flags.map(|(_, flag)| *flag).collect()
+    causes.filter_map(|cause| flag_for(&cause.field)).collect()
 }
 
 fn manifests(app: &Value) -> &[Value] {
@@ -189,7 +192,7 @@ impl Common {
         &self,
         session: &Session,
         target: &Target,
-        edit: impl Fn(&mut Value) -> Vec<String>,
+        edit: impl Fn(&mut Value) -> Outcome<Vec<String>>,
     ) -> Outcome<Written> {
         session.client.check_namespace(&target.namespace)?;
         let (mut attempt, mut planned) = (0, None);
@@ -197,7 +200,7 @@ impl Common {
             attempt += 1;
             let old = read(session, target).await?;
             let mut app = old.clone();
-            let mut notes = edit(&mut app["spec"]);
+            let mut notes = edit(&mut app["spec"])?;
             let is_changed = app != old;
             if is_changed && self.dry_run != DryRun::Client {
                 if planned.is_none() {

@@ -4,7 +4,7 @@
 //! or else the pod itself, has the application's label. In a namespace that Krake has created, the
 //! other pods are listed too, because a hub may have created them. They have no shell.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use async_trait::async_trait;
@@ -12,7 +12,7 @@ use http_body_util::BodyExt as _;
 use krake_driver::{
     Alteration, Answer, BackendError, Code, Dependent, DependentKind, Instance, Instances,
 };
-use krake_model::plain::APP;
+use krake_model::plain::app_of;
 use krake_model::{AppKey, AppUid};
 use kube::ResourceExt as _;
 use kube::api::{ListParams, ObjectMeta};
@@ -124,23 +124,13 @@ impl Inner {
         Ok(found)
     }
 
-    /// The application under which the pods of a place are listed that belong to none.
-    async fn host_of_strays(
-        &self,
-        place: &str,
-        apps: &Apps,
-    ) -> Result<Option<AppUid>, BackendError> {
+    /// Whether Krake has created a namespace of the cluster.
+    async fn has_created(&self, place: &str) -> Result<bool, BackendError> {
         let found = match self.read_namespace(place).await {
             Err(error) if error.code == Code::Forbidden => None,
             found => found?,
         };
-        let is_created =
-            found.is_some_and(|it| created_for(&it).is_some() && adopted(&it).is_none());
-        let here = apps
-            .iter()
-            .filter(|(_, (_, own))| is_created && own == place);
-        let first = here.min_by_key(|(_, (app, _))| (app.name != APP, app.is_job()));
-        Ok(first.map(|(uid, _)| *uid))
+        Ok(found.is_some_and(|it| created_for(&it).is_some() && adopted(&it).is_none()))
     }
 
     async fn pods(
@@ -150,9 +140,9 @@ impl Inner {
     ) -> Result<Vec<Instance>, BackendError> {
         let apps = self.apps_in(namespace).await?;
         let (resource, _) = self.cluster.resource("v1", "Pod").await?;
-        let places: BTreeSet<&String> = apps.values().map(|(_, place)| place).collect();
+        let places = BTreeMap::from_iter(apps.values().map(|(app, place)| (place, &app.namespace)));
         let mut pods = Vec::new();
-        for place in places {
+        for (place, of) in places {
             let api = self.api(&resource, Some(place));
             let found = match name {
                 Some(name) => Vec::from_iter(call("reading a pod", api.get_opt(name)).await?),
@@ -161,7 +151,7 @@ impl Inner {
                     call("listing pods", api.list(&cached)).await?.items
                 }
             };
-            let mut host = None;
+            let mut is_created = None;
             for mut pod in found {
                 // The driver may not read the owners of a machine's pod.
                 let is_machine = pod
@@ -177,18 +167,19 @@ impl Inner {
                         .or(own),
                 };
                 let is_stray = app.is_none() && is_stray(&pod.metadata);
-                if is_stray && host.is_none() {
-                    host = Some(self.host_of_strays(place, &apps).await?);
+                if is_stray && is_created.is_none() {
+                    is_created = Some(self.has_created(place).await?);
                 }
-                let app = app.or(host.flatten().filter(|_| is_stray));
                 let app = app.and_then(|uid| apps.get(&uid));
-                if let Some((app, _)) = app.filter(|(_, own)| own == place) {
+                let app = app.filter(|(_, own)| own == place).map(|it| it.0.clone());
+                let host = || (is_stray && is_created == Some(true)).then(|| app_of(of));
+                if let Some(app) = app.or_else(host) {
                     pod.metadata.managed_fields = None;
                     if let Some(console) = console_of(&pod.data["spec"]) {
                         pod.annotations_mut()
                             .insert(DEFAULT_CONTAINER.to_owned(), console.to_owned());
                     }
-                    let (app, pod) = (app.clone(), json!(pod));
+                    let pod = json!(pod);
                     pods.push(Instance { app, pod });
                 }
             }

@@ -308,7 +308,7 @@ impl Demand {
             if let Some(name) = spec["nodeName"].as_str() {
                 pod.volumes.push(Machines::named(name));
             }
-            let scaled = scalers_of(manifest, manifests).map(|scaler| scaler.least);
+            let scaled = scalers_of(manifest, manifests).map(|scaler| scaler.needed());
             let count = scaled.fold(shape.count, u64::max);
             let mut group = Group {
                 pod,

@@ -136,7 +136,8 @@ fn held_by_data(problem: &Problem, current: &Target, own: Option<&Judged<'_>>) -
     let advice = match problem.policy.data.guards() {
         true => "and a better score never moves data".to_owned(),
         false => format!(
-            "which `spec.migration.data: copy` or {} takes along; to restart it elsewhere with empty volumes, set `spec.migration.enabled: true`",
+            "which {} or {} takes along; to restart it elsewhere with empty volumes, set `spec.migration.enabled: true`",
+            problem.app.command(Action::Set("--copy-data")),
             problem.app.command(Action::CopyData("SITE"))
         ),
     };

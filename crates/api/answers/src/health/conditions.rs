@@ -74,12 +74,12 @@ impl Rules<'_> {
             (Ready, _) => return self.readiness(one),
             (PolicyMet, false) if needs::has_data(self.app) && !data::follows(self.app) && self.status.sites.is_none() => (
                 "violates a constraint",
-                "set `spec.migration.data: copy` to move it with its volumes, or change the constraint".to_owned(),
+                format!("{} moves it with its volumes; or change the constraint", self.key.command(Action::Set("--copy-data"))),
             ),
             (PolicyMet, false) => ("violates a constraint", format!("let it move, or change the constraint; {why} has the reason of each site")),
             (WishesMet, false) if self.lacks_sites() && (self.status.is_ready() || self.is_late(since)) => (
                 "runs at fewer sites than requested",
-                format!("lower `spec.placement.sites`, or relax its constraints; {why} has the reason of each site"),
+                format!("lower --sites or relax --require with `krakectl set`; {why} has the reason of each site"),
             ),
             // `Ready` has another reason while a Job of the earlier revision runs.
             (Synced, false) if one.reason == Reason::RolledBack => (
@@ -91,12 +91,12 @@ impl Rules<'_> {
                 "runs without an object",
                 "correct or delete the object, or ask the site's operator to admit it".to_owned(),
             ),
-            (Exposed, false) => ("is not published", format!("check `spec.expose`; {describe} shows its addresses")),
+            (Exposed, false) => ("is not published", format!("correct it with `krakectl expose`; {describe} shows its addresses")),
             // A new name waits for its first certificate, and answers HTTP meanwhile.
             (Https, false) if !self.needs_https() && !self.is_late(since) => return self.progresses(&one.message),
             (Https, false) => (
                 "lacks a certificate",
-                "see docs/operate/https.md, or set `https: false` without `redirect` in `spec.expose`".to_owned(),
+                "see docs/operate/https.md, or give `krakectl expose` the flags --https=false --redirect=false".to_owned(),
             ),
             // Any text that looks like a host counts, also that of a Service which only a site has.
             (NeighboursReachable, false) if !self.status.is_ready() && self.found.iter().any(|(state, _)| state.is_trouble()) => ("cannot reach a Service that it names", "see docs/networking.md".to_owned()),

@@ -35,7 +35,7 @@ pub(super) fn origin(target: &Target, app: &Value) -> Outcome<String> {
                 && pin["volumes"] != "standby" =>
         {
             let text = format!("{name} starts from its standby by itself, which no pin prevents");
-            let help = "remove `spec.standby.failoverAfter` to make it wait for its site";
+            let help = "`krakectl set --unset failover-after` makes it wait for its site";
             return Err(Report::new(Exit::Failed, "no-move", text).help(help).into());
         }
         (Some(one), _) => return Ok(one.from),
@@ -62,7 +62,7 @@ pub(super) async fn confirm_standby(
     else {
         let text = format!("{name} has no complete standby");
         let help = standby_trouble(&app).unwrap_or(
-            "`spec.standby` creates one while the application runs: see docs/databases.md",
+            "`krakectl set --standby` creates one while the application runs: see docs/databases.md",
         );
         return Err(Report::new(Exit::Failed, "no-standby", text)
             .help(help)

@@ -5,13 +5,17 @@ use std::time::Duration;
 use clap::Args;
 use krake_model::condition::ConditionType;
 use krake_model::plain::APP;
+use krake_model::traffic::{Expose, Protocol};
+use krake_spec::FieldError;
+use krake_spec::expose::{Entrance, entrances_of};
 use krake_workload::list;
 use krake_workload::services::ingress_hosts;
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::settings::remove;
-use super::{Common, has_pods, manifests, subject};
+use super::{Common, flag_for, has_pods, manifests, subject};
 use crate::cli::applications::key_of;
 use crate::cli::args::DryRun;
 use crate::cli::exit::Exit;
@@ -159,23 +163,28 @@ impl ExposeArgs {
     }
 }
 
+/// What gateways would serve for the entries of an object, and what is wrong with these.
+fn resolved(spec: &Value, Named { key, name }: Named<'_>) -> (Vec<Entrance>, Vec<FieldError>) {
+    let entries = list(spec, "expose").iter().filter(|it| it[key] == name);
+    let entries = Vec::from_iter(entries.filter_map(|it| Expose::deserialize(it).ok()));
+    entrances_of(&entries, list(&spec["source"], "manifests"))
+}
+
 /// The URLs of an object, and the DNS records of its own hosts. Empty while it has no address.
-fn directions(app: &Value, Named { key, name }: Named<'_>) -> Vec<String> {
+fn directions(app: &Value, named @ Named { key, name }: Named<'_>) -> Vec<String> {
     let addresses = Vec::from_iter(list(&app["status"], "addresses").iter().map(cell));
     let entries = list(&app["spec"], "expose")
         .iter()
         .filter(|it| it[key] == name);
     let of_rules = (key == "ingress").then(|| ingress_hosts(manifests(app), name));
-    let own = entries.clone().flat_map(|it| list(it, "hosts")).map(cell);
+    let own = entries.flat_map(|it| list(it, "hosts")).map(cell);
     let own = Vec::from_iter(own.chain(of_rules.flatten().into_iter().flatten()));
     let prefix = format!("{name}.{}.", key_of(app).namespace);
     let host_of = |address: &str| address.split(':').next().unwrap_or_default().to_owned();
     let is_given = |host: &String| host.starts_with(&prefix) && !own.contains(host);
     let given = addresses.iter().map(|it| host_of(it)).find(is_given);
-    let passes_tls = entries.clone().any(|it| {
-        it["protocol"] == "tls"
-            || it["protocol"].is_null() && [443, 8443].iter().any(|port| it["port"] == *port)
-    });
+    let (entrances, _) = resolved(&app["spec"], named);
+    let passes_tls = key == "service" && entrances.iter().any(|it| it.protocol == Protocol::Tls);
     let mut lines = Vec::new();
     for host in own.iter().chain(&given) {
         let is_secure = passes_tls || addresses.contains(&format!("https://{host}"));
@@ -246,7 +255,20 @@ pub async fn run(session: &Session, arguments: &ExposeArgs) -> Outcome {
     let target = target_of(session, named).await?;
     let edit = |spec: &mut Value| {
         arguments.apply(named, spec);
-        Vec::new()
+        // The node accepts any entry for plain objects, because they may still change.
+        let is_checked = !arguments.remove && named.is_in(&json!({"spec": spec}));
+        match resolved(spec, named).1.pop().filter(|_| is_checked) {
+            Some(FieldError { path, message }) => {
+                let text = format!(
+                    "{}/{} cannot be published: {message}",
+                    named.key, named.name
+                );
+                let mut report = Report::new(Exit::Invalid, "invalid", text);
+                report.help.extend(flag_for(&path).map(str::to_owned));
+                Err(report.into())
+            }
+            None => Ok(Vec::new()),
+        }
     };
     let written = common.write(session, &target, edit).await?;
     let (mut app, is_real) = (written.app, common.dry_run == DryRun::None);
@@ -257,17 +279,6 @@ pub async fn run(session: &Session, arguments: &ExposeArgs) -> Outcome {
     {
         session.ui.note(effect);
     }
-    let done = match (arguments.remove, written.is_changed) {
-        (true, false) => "is unchanged, because it is not published so",
-        (true, true) if arguments.host.is_empty() => "is no longer published",
-        _ if named.is_in(&app) => "is published",
-        _ => "is published as soon as it exists; this command then prints its address",
-    };
-    let (Named { key, name }, subject) = (named, subject(&target));
-    let mut lines = vec![format!(
-        "{key}/{name} of {subject} {done}{}",
-        common.suffix()
-    )];
     let is_served = is_real && !arguments.remove && named.is_in(&app);
     let deadline = Deadline::new(Some(common.timeout), common.timeout);
     let wait_for = async |goal| wait::before(session, vec![target.clone()], &goal, &deadline).await;
@@ -292,7 +303,21 @@ pub async fn run(session: &Session, arguments: &ExposeArgs) -> Outcome {
             }
         }
     }
-    if is_served {
+    let exposed = ConditionType::Exposed.of(&app);
+    let is_cut_off = is_served && exposed.is_none_or(|it| it["status"] != "True");
+    let done = match (arguments.remove, written.is_changed) {
+        (true, false) => "is unchanged, because it is not published so",
+        (true, true) if arguments.host.is_empty() => "is no longer published",
+        _ if is_cut_off => "is not reachable yet",
+        _ if named.is_in(&app) => "is published",
+        _ => "is published as soon as it exists; this command then prints its address",
+    };
+    let (Named { key, name }, subject) = (named, subject(&target));
+    let mut lines = vec![format!(
+        "{key}/{name} of {subject} {done}{}",
+        common.suffix()
+    )];
+    if is_served && !is_cut_off {
         lines.extend(directions(&app, named));
     }
     common.print(session, &app, &lines)?;

@@ -62,7 +62,7 @@ pub async fn run(session: &Session, arguments: &SetArgs) -> Outcome {
         (app, text)
     } else {
         let written = common
-            .write(session, &target, |spec| settings.apply(spec))
+            .write(session, &target, |spec| Ok(settings.apply(spec)))
             .await?;
         let done = if written.is_changed {
             "changed"

@@ -9,20 +9,19 @@ use serde_json::{Value, json};
 use crate::cli::args::{duration, weight};
 use crate::cli::output::cell;
 
+/// The fields that have no effect at one site.
+const SEVERAL: &[&[&str]] = &[
+    &["placement", "sites"],
+    &["placement", "jobs"],
+    &["placement", "volumes"],
+    &["placement", "replicas"],
+    &["placement", "spread"],
+];
 /// What `--unset` takes, each with the fields that it removes.
 const REMOVABLE: [(&str, &[&[&str]]); 10] = [
     ("require", &[&["placement", "require"]]),
     ("weight", &[&["placement", "weights"]]),
-    (
-        "sites",
-        &[
-            &["placement", "sites"],
-            &["placement", "jobs"],
-            &["placement", "volumes"],
-            &["placement", "replicas"],
-            &["placement", "spread"],
-        ],
-    ),
+    ("sites", SEVERAL),
     ("jobs", &[&["placement", "jobs"]]),
     ("volumes", &[&["placement", "volumes"]]),
     ("standby", &[&["standby"]]),
@@ -185,6 +184,9 @@ impl Settings {
             let name = entry.as_ref().unwrap_or(flag);
             notes.extend((before == *spec).then(|| format!("`{name}` was not set")));
         }
+        if self.sites == Some(1.into()) {
+            SEVERAL.iter().for_each(|path| remove(spec, path));
+        }
         let subjects = Vec::from_iter(self.require.iter().map(|one| subject_of(one)));
         let gone = replace_constraints(spec, &subjects, &self.require);
         notes.extend(gone.iter().map(|one| format!("this replaces `{one}`")));
@@ -222,6 +224,9 @@ impl Settings {
             notes.push(
                 "hooks and Jobs run at one of the sites; --jobs each runs them at all".to_owned(),
             );
+        }
+        if self.volumes.is_some() && self.jobs.is_none() && spec["placement"]["jobs"] == "once" {
+            notes.push("warning: hooks run at one site, and prepare only its volumes; --jobs each runs them at all".to_owned());
         }
         notes
     }
@@ -362,6 +367,15 @@ mod tests {
             set(&mut spec, &format!("--unset,{flag}"));
         }
         assert_eq!(spec, before);
+    }
+
+    #[test]
+    fn the_default_for_hooks_is_questioned_with_volumes_and_ends_at_one_site() {
+        let mut spec = json!({"source": {"namespace": {}}});
+        set(&mut spec, "--sites,2");
+        assert!(set(&mut spec, "--volumes,each").contains("only its volumes"));
+        set(&mut spec, "--sites,1");
+        assert_eq!(spec["placement"], json!({"sites": 1}));
     }
 
     #[test]

@@ -308,7 +308,7 @@ impl<'a> Round<'a> {
             if is_beside && error.message.contains("MountVolume") {
                 error.message += match mover.access.is_read_only {
                     true => ". Restart the application's pods with a rollout, so that the mover can share their mount",
-                    false => ". If the storage cannot mount a volume twice, set `spec.migration.copyAfterStop: true`",
+                    false => ". If the storage cannot mount a volume twice, use `krakectl set --copy-after-stop`",
                 };
             }
             error

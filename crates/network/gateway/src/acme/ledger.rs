@@ -148,7 +148,7 @@ impl Ledger {
         let of_name = OF_NAME_MAX.max(sharing.per_week / 10);
         Some(if self.is_renewal(name) {
             return None;
-        } else if sharing.ahead(name, wanted, now) >= of_name {
+        } else if sharing.is_second(name) && sharing.ahead(name, wanted, now) >= of_name {
             format!(
                 "it waits up to a week, because the CA issues {of_name} certificates a week for one name, and other gateways come first"
             )

@@ -187,7 +187,10 @@ fn a_snapshot_sends_the_changes_of_large_files_and_little_of_their_index() {
         sender.restart();
         (sender.order.snapshot, sender.order.followers) = (Some(now()), None);
         let sent = sender.complete(Task::Refresh).progress.sent_bytes;
-        parts[0].assert_equal();
+        for (name, path) in names.iter().zip(&paths) {
+            let copy = fs::read(parts[0].receiver.volume.join(name));
+            assert!(copy.ok() == fs::read(path).ok(), "{name}");
+        }
         sent
     };
     snapshot();

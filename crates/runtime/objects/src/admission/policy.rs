@@ -65,7 +65,7 @@ pub(super) fn unmet(
             (Some(pin), _) if allowed.iter().all(|site| *site != pin) => "it is pinned",
             (None, Some(false)) => "`spec.migration.enabled` is false",
             (None, None) if has_data(old) && !follows(object) => {
-                "it has volumes. With `spec.migration.data: copy` it would move with them"
+                "it has volumes. With `krakectl set --copy-data` (spec.migration.data: copy) it would move with them"
             }
             (None, None) if has_data(old) && !sends => "that site cannot send its volumes",
             _ => return warnings,

@@ -81,7 +81,10 @@ pub(super) fn refusal(
             obstacle(object, status)?
         ),
         (PinVolumes::Standby, None) => {
-            format!("{name} has no standby: `spec.standby` creates one while it runs")
+            format!(
+                "{name} has no standby: {} creates one while it runs",
+                app.command(Action::Set("--standby"))
+            )
         }
         (PinVolumes::Standby, Some(one)) if one.site != pin.site => format!(
             "the standby of {name} is at {}: {} starts it there",

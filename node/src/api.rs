@@ -225,6 +225,8 @@ fn open_routes() -> Routes {
         ("/livez", get(status::livez)),
         // The older name, which some probes still ask for.
         ("/healthz", get(status::livez)),
+        // Flux asks this at each run, to learn whether a server has flow control.
+        ("/livez/ping", get(status::livez)),
         ("/readyz", get(status::readyz)),
         (problems::PATH, get(problems::page)),
         (ENTRANCE_PATH, get(users::entrance)),

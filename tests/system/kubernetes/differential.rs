@@ -320,6 +320,8 @@ fn kinds() -> Vec<Kind> {
     // A definition can only describe columns that have a path.
     for kind in &mut kinds {
         kind.columns.retain(|column| column.compute.is_none());
+        // The node's admission checks the names of Applications, and is not part of this test.
+        kind.free_names = false;
     }
     kinds.push(specimen());
     kinds

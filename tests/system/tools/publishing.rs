@@ -28,6 +28,11 @@ fn the_printed_commands_publish_two_ingresses() {
         ingress(name)
     });
     run("rollout status deployment web --timeout 60s");
+    let instead = "krakectl expose service/web -n default";
+    refused(
+        &ctl(&net, "expose ingress/web"),
+        &["no gateway has an ingress", instead],
+    );
     for warning in warnings {
         let (_, arguments) = warning.split_once(": krakectl ").expect(&warning);
         let told = succeeded(&ctl(&net, arguments.lines().next().unwrap()));
@@ -115,6 +120,8 @@ fn a_chart_with_data_and_a_service_monitor_gets_its_policy_by_flags() {
         "annotations": {"krake.dev/optional": "true"}});
     definition["spec"]["group"] = "monitoring.coreos.com".into();
     succeeded(&node(net).kubectl_apply(&definition));
+    let said = succeeded(&ctl(net, "set -L contry=DE --dry-run"));
+    assert!(said.contains("nothing can start"), "{said}");
     let install = "install db examples/chart --set persistent=true --wait";
     succeeded(&Helm::Four.run(node(net), install));
     succeeded(&node(net).kubectl_apply(

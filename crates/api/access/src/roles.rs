@@ -89,6 +89,8 @@ pub fn built_in(name: &str) -> Option<Vec<Rule>> {
                 of_kinds(Holder::View),
                 vec![
                     objects(&["get"], "", &["pods/log", "namespaces"]),
+                    objects(READ, "", &["endpoints"]),
+                    objects(READ, "discovery.k8s.io", &["endpointslices"]),
                     objects(&["get"], KRAKE, &["applications/status"]),
                     objects(
                         &["get"],
@@ -174,13 +176,8 @@ pub(crate) fn for_custom_kinds(name: &str, kinds: &[String]) -> Vec<Rule> {
 fn at_sites() -> Vec<Rule> {
     let (all, telling) = ([READ, WRITE].concat(), ["create", "update", "patch"]);
     vec![
-        objects(
-            READ,
-            "",
-            &["endpoints", "limitranges", "replicationcontrollers"],
-        ),
+        objects(READ, "", &["limitranges", "replicationcontrollers"]),
         objects(READ, "", &["pods/log", "pods/status"]),
-        objects(READ, "discovery.k8s.io", &["endpointslices"]),
         objects(&telling, "", &["events"]),
         objects(&[READ, &telling].concat(), "events.k8s.io", &["events"]),
         objects(&all, "coordination.k8s.io", &["leases"]),

@@ -42,7 +42,8 @@ impl FederationStatus {
         })
     }
 
-    pub(crate) fn is_alive(&self, name: &str) -> bool {
+    /// Whether the answering node counts this site as alive.
+    pub fn is_alive(&self, name: &str) -> bool {
         (self.sites.iter()).any(|site| site.name == name && site.state == "Alive")
     }
 }

@@ -19,7 +19,7 @@ use super::args::{DryRun, duration};
 use super::format::{Format, nameless};
 use super::report::{Failure, Outcome};
 use super::session::Session;
-use super::wait::Target;
+use super::wait::{Goal, Target};
 use crate::client::{ClientError, FIELD_MANAGER, MERGE_PATCH, Request, Response};
 
 /// How often a change is made anew after another write to the Application. Each status is one.
@@ -56,6 +56,8 @@ struct Written {
     is_changed: bool,
     /// What the change does to its placement.
     effects: Vec<String>,
+    /// What has to be waited for until it has taken effect.
+    goal: Goal,
 }
 
 /// The application in a sentence.
@@ -156,43 +158,61 @@ async fn send(
     session.client.send(&request.repeatable()).await
 }
 
+/// Whether a decision has found a site that meets the policy.
+fn fits(record: &DecisionRecord) -> bool {
+    let mut sites = record.candidates.iter();
+    sites.any(|one| one.verdict == Verdict::Chosen && one.rejections.is_empty())
+}
+
 /// What a decision means for the application, or for one of its sites.
 fn effect(record: &DecisionRecord) -> String {
-    let mut sites = record.candidates.iter();
-    let fits = sites.any(|one| one.verdict == Verdict::Chosen && one.rejections.is_empty());
     match (&record.previous, &record.chosen) {
-        (_, None) => record.reason.clone(),
+        (_, None) => format!("warning: {}", record.reason),
         (None, Some(to)) => format!("it starts at {to}"),
         (Some(from), Some(to)) if from != to => format!("it moves from {from} to {to}"),
-        (_, Some(at)) if fits => format!("it stays at {at}"),
+        (_, Some(at)) if fits(record) => format!("it stays at {at}"),
         (_, Some(_)) => format!("warning: {}", record.reason),
     }
 }
 
-async fn effects(session: &Session, app: &Value) -> Vec<String> {
-    if !has_pods(app) {
-        return Vec::new();
-    }
+/// The decision for each site of the application.
+async fn plan(session: &Session, app: &Value) -> Result<Vec<DecisionRecord>, ClientError> {
     let mut planned = manifest(app);
     if let Some(placement) = app["spec"].get("placement") {
         planned["spec"]["placement"] = placement.clone();
     }
-    match session.client.whole_plan(&[planned]).await {
-        Ok(Plan { slots, .. }) if slots.iter().any(|all| !all.is_empty()) => {
-            slots.iter().flatten().map(effect).collect()
+    let Plan {
+        decisions, slots, ..
+    } = session.client.whole_plan(&[planned]).await?;
+    Ok(Some(slots.concat())
+        .filter(|all| !all.is_empty())
+        .unwrap_or(decisions))
+}
+
+fn effects(app: &Value, plan: &Result<Vec<DecisionRecord>, ClientError>) -> Vec<String> {
+    match plan {
+        Ok(all) if has_pods(app) => all.iter().map(effect).collect(),
+        Err(error) if has_pods(app) => {
+            vec![format!("warning: it is not known what moves: {error}")]
         }
-        Ok(plan) => plan.decisions.iter().map(effect).collect(),
-        Err(error) => vec![format!("warning: it is not known what moves: {error}")],
+        // Only the policy can have excluded the sites, perhaps by a typing error.
+        Ok(all) => Vec::from_iter((all.first().filter(|it| !fits(it))).map(|first| {
+            let reason = &first.reason;
+            format!("warning: nothing can start with this policy now: {reason}")
+        })),
+        Err(_) => Vec::new(),
     }
 }
 
 impl Common {
     /// Changes the spec of an application, and prints the node's warnings. `edit` returns notes.
+    /// `check` may refuse the changed Application because of its first decision.
     async fn write(
         &self,
         session: &Session,
         target: &Target,
         edit: impl Fn(&mut Value) -> Outcome<Vec<String>>,
+        check: impl Fn(&Value, &DecisionRecord) -> Outcome,
     ) -> Outcome<Written> {
         session.client.check_namespace(&target.namespace)?;
         let (mut attempt, mut planned) = (0, None);
@@ -204,7 +224,11 @@ impl Common {
             let is_changed = app != old;
             if is_changed && self.dry_run != DryRun::Client {
                 if planned.is_none() {
-                    planned = Some(effects(session, &app).await);
+                    let plan = plan(session, &app).await;
+                    if let Some(first) = plan.iter().flatten().next() {
+                        check(&app, first)?;
+                    }
+                    planned = Some(plan);
                 }
                 match send(
                     session,
@@ -225,10 +249,17 @@ impl Common {
                 }
             }
             notes.iter().for_each(|note| session.ui.note(note));
+            let planned = planned.unwrap_or(Ok(Vec::new()));
+            let chosen = planned.iter().flatten().filter(|it| it.chosen.is_some());
+            let goal = match chosen.clone().count() {
+                sites if sites > 0 && chosen.clone().all(fits) => Goal::Planned(sites),
+                _ => Goal::Running,
+            };
             return Ok(Written {
+                effects: effects(&app, &planned),
                 app,
                 is_changed,
-                effects: planned.unwrap_or_default(),
+                goal,
             });
         }
     }

@@ -141,7 +141,7 @@ async fn follow(
             Progress::Failed(failure) => return Err(*failure),
         }
         let failed = object.as_ref().filter(|object| {
-            *goal == Goal::Running
+            matches!(goal, Goal::Running | Goal::Planned(_))
                 && text(object, "/status/phase") == "Failed"
                 && is_current(object, &Value::Null)
         });

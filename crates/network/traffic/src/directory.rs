@@ -10,7 +10,7 @@ use krake_model::traffic::Expose;
 use krake_model::{AppKey, AppUid, ApplicationSpec, Timestamp};
 use krake_spec::constraint::{self, Constraint};
 use krake_spec::definitions::Definitions;
-use krake_spec::expose::{Entrance, entrances_anywhere};
+use krake_spec::expose::{Entrance, entrances, entrances_anywhere};
 use krake_workload::hosts;
 use krake_workload::possible::Content;
 
@@ -96,6 +96,8 @@ pub struct App {
     overridden: Vec<Entrance>,
     /// The entries of `spec.expose` whose Service is not installed now.
     pub(crate) awaited: Vec<Expose>,
+    /// Why entries of `spec.expose` do not fit the plain objects that are installed now.
+    pub(crate) unfit: Vec<String>,
     /// The hosts that the objects of its spec name at any site.
     ruled: BTreeSet<String>,
     /// Those of the earlier revisions that a failover or a rollback can start.
@@ -139,9 +141,16 @@ impl App {
                 .as_ref()
                 .is_some_and(|name| newest.service(name).is_none())
         };
+        let errors = (!spec.source.manifests.is_empty()).then(|| entrances(spec).1);
+        // An object that is not installed yet is no problem of the entries that are served.
+        let is_missing = |path: &str| path.ends_with(".service") || path.ends_with(".ingress");
+        let unfit = (errors.into_iter().flatten())
+            .filter(|error| newest.entrances.is_empty() || !is_missing(&error.path));
+        let unfit = Vec::from_iter(unfit.map(|it| format!("{}: {}", it.path, it.message)));
         Self {
             uid,
             generation,
+            unfit,
             created,
             added,
             awaited: spec.expose.iter().filter(is_awaited).cloned().collect(),

@@ -117,7 +117,7 @@ impl Directory {
         let mut all = BTreeMap::<String, Reach>::new();
         for (name, app) in apps.iter() {
             let mut reach = all.remove(name).unwrap_or_default();
-            if !app.offered.entrances.is_empty() {
+            if !app.offered.entrances.is_empty() || !app.unfit.is_empty() {
                 self.expose(
                     app,
                     self.yielded(name, apps, &offers),
@@ -283,12 +283,24 @@ impl Directory {
                 problems.push(format!("{name} has no host name: give it `hosts`, or let an operator set `gateway.zone`"));
             }
         }
+        let lacks_controller = |at: &&String| {
+            let gateway = self.working(at);
+            gateway.is_some_and(|one| one.announcement.ingress.is_empty())
+        };
+        let ingress = app.offered.entrances.iter().find(|one| one.port.is_none());
+        if let Some((one, at)) = ingress.zip(app.active.iter().find(lacks_controller)) {
+            problems.push(format!(
+                "it runs at {at}, whose gateway has no ingress controller for {}",
+                one.name
+            ));
+        }
         let cut_off = app.active.iter().find(|at| self.working(at).is_none());
         if let Some(at) = cut_off.filter(|_| problems.is_empty() && !hosts.is_empty()) {
             problems.push(format!(
                 "it runs at {at}, which has no working gateway: see `krakectl doctor`"
             ));
         }
+        problems.extend(app.unfit.iter().cloned());
         for Published { host, port, .. } in hosts {
             let address = match port {
                 Ok(Some(port)) => format!("{host}:{port}"),

@@ -296,6 +296,19 @@ fn a_host_name_belongs_to_one_namespace_until_that_lets_go() {
 }
 
 #[test]
+fn an_entry_that_cannot_be_served_is_reported() {
+    let (mut directory, mut spec) = (federation(), exposed("web", json!({})));
+    spec["source"]["manifests"][0]["spec"]["ports"] = json!([{"port": 80}, {"port": 9090}]);
+    run(&mut directory, "objects", &spec, "paris");
+    assert!(problems(&directory, "objects").contains("port: must be one of the TCP ports"));
+    spec["source"]["manifests"][1] =
+        json!({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": {"name": "a"}});
+    spec["expose"] = json!([{"ingress": "a"}]);
+    run(&mut directory, "objects", &spec, "paris");
+    assert!(problems(&directory, "objects").contains("has no ingress controller for a"));
+}
+
+#[test]
 fn an_entry_keeps_its_port_and_its_host_while_its_service_is_uninstalled() {
     for entry in [
         json!({"protocol": "tcp"}),

@@ -52,7 +52,7 @@ const BUFFER_BYTES: usize = 64 * 1024;
 /// How long a client may take to close a connection after its server has.
 const LINGER: std::time::Duration = std::time::Duration::from_secs(5);
 
-/// Checks that a controller would replace a pod without a loss.
+/// Checks that a controller would replace a pod without a loss, or that another pod has created it.
 ///
 /// # Errors
 /// Why users cannot delete it, and what they can do instead.
@@ -67,8 +67,10 @@ pub fn require_controller(pod: &Value) -> Result<(), ApiError> {
     let name = metadata["name"].as_str().unwrap_or_default();
     let why = match controller {
         _ if is_machine => "is a virtual machine, which cannot be deleted as a pod",
-        None => "has no controller, and is a manifest of its Application",
-        Some(_) => return Ok(()),
+        None if metadata["labels"]["krake.dev/app-uid"].is_string() => {
+            "has no controller, and is a manifest of its Application"
+        }
+        _ => return Ok(()),
     };
     Err(ApiError::method_not_allowed(format!(
         "`{name}` {why}: change or delete the Application"
@@ -343,14 +345,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_pod_of_a_controller_can_be_deleted() {
+    fn manifests_and_machines_cannot_be_deleted_as_pods() {
         let why = |metadata: Value| {
             let checked = require_controller(&json!({"metadata": metadata}));
             checked.err().map(|error| error.message).unwrap_or_default()
         };
         let of = |kind: &str| json!({"ownerReferences": [{"kind": kind, "controller": true}]});
         assert_eq!(why(of("StatefulSet")), "");
-        assert!(why(json!({})).contains("no controller"));
+        assert_eq!(why(json!({})), "");
+        assert!(why(json!({"labels": {"krake.dev/app-uid": "u"}})).contains("no controller"));
         let of_cloud = json!({"labels": {"krake.dev/machine": "db"}});
         for machine in [of("VirtualMachineInstance"), of_cloud] {
             assert!(why(machine).contains("virtual machine"));

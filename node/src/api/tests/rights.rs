@@ -25,6 +25,7 @@ const ALL: &str = "nveasf";
 /// Each route, a method, and who may use it for what is named `own`. For other names, only `f` may.
 pub(super) const ROUTES: &[(&str, &str, &str)] = &[
     ("/livez", "GET", ALL),
+    ("/livez/ping", "GET", ALL),
     ("/healthz", "GET", ALL),
     ("/readyz", "GET", ALL),
     (problems::PATH, "GET", ALL),

@@ -73,6 +73,20 @@ pub(super) async fn confirm_standby(
         return Err(Report::new(Exit::Usage, "usage", text).into());
     }
     let left = active_site(&app).unwrap_or("its site");
+    // An isolated owner changes nothing about an application at a site that it does not hear.
+    if let Ok(status) = session.client.status().await
+        && status.isolated
+        && !status.is_alive(left)
+    {
+        let text = format!(
+            "{name} cannot start at {site}: the node of {} hears no majority of the sites, so it may itself be cut off",
+            status.served_by
+        );
+        let help = format!(
+            "ask another node. If {left} is lost for good, run `krakectl delete site {left} --force`, and try again"
+        );
+        return Err(Report::new(Exit::Failed, "no-move", text).help(help).into());
+    }
     let until = match app["spec"]["failover"]["mode"] == "exclusive" {
         true => "its lease ends",
         false => "that site is reached again",

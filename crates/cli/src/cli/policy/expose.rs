@@ -4,10 +4,12 @@ use std::time::Duration;
 
 use clap::Args;
 use krake_model::condition::ConditionType;
+use krake_model::decision::{DecisionRecord, Rejection};
 use krake_model::plain::APP;
 use krake_model::traffic::{Expose, Protocol};
 use krake_spec::FieldError;
-use krake_spec::expose::{Entrance, entrances_of};
+use krake_spec::expose::{Entrance, Gateway, entrances_of};
+use krake_spec::publishing::advice;
 use krake_workload::list;
 use krake_workload::services::ingress_hosts;
 use serde::Deserialize as _;
@@ -75,10 +77,13 @@ struct Named<'a> {
 
 impl Named<'_> {
     fn is_in(self, app: &Value) -> bool {
-        manifests(app).iter().any(|one| {
-            one["metadata"]["name"] == self.name && cell(&one["kind"]).to_lowercase() == self.key
-        })
+        let mut all = manifests(app).iter();
+        all.any(|one| one["metadata"]["name"] == self.name && is_kind(one, self.key))
     }
+}
+
+fn is_kind(manifest: &Value, key: &str) -> bool {
+    cell(&manifest["kind"]).eq_ignore_ascii_case(key)
 }
 
 /// An entry of `spec.expose` for people.
@@ -161,6 +166,68 @@ impl ExposeArgs {
             false => spec["expose"] = all.into(),
         }
     }
+
+    /// Like [`Self::apply`], with what the manifests say about the object.
+    fn edit(&self, named: Named<'_>, spec: &mut Value) -> Outcome {
+        let (Named { key, name }, mut repointed) = (named, spec.clone());
+        self.apply(named, spec);
+        // The node accepts any entry for plain objects, because they may still change.
+        if self.remove || !named.is_in(&json!({"spec": spec})) {
+            return Ok(());
+        }
+        // A port that cannot be served beside the earlier one replaces it.
+        if self.port.is_some() && !resolved(spec, named).1.is_empty() {
+            for entry in entries_mut(&mut repointed, named).take(1) {
+                remove(entry, &["port"]);
+            }
+            self.apply(named, &mut repointed);
+            *spec = repointed;
+        }
+        let (entrances, mut errors) = resolved(spec, named);
+        if let Some(FieldError { path, message }) = errors.pop() {
+            let text = format!("{key}/{name} cannot be published: {message}");
+            let mut report = Report::new(Exit::Invalid, "invalid", text);
+            report.help.extend(flag_for(&path).map(str::to_owned));
+            return Err(report.into());
+        }
+        // Otherwise an upgrade that adds a port to the Service would make the entry ambiguous.
+        let ports = entrances.iter().filter_map(|entrance| entrance.port);
+        for (entry, port) in entries_mut(spec, named).zip(ports) {
+            entry["port"] = port.into();
+        }
+        Ok(())
+    }
+}
+
+fn entries_mut<'a>(spec: &'a mut Value, named: Named<'a>) -> impl Iterator<Item = &'a mut Value> {
+    let all = spec.get_mut("expose").and_then(Value::as_array_mut);
+    (all.into_iter().flatten()).filter(move |entry| entry[named.key] == named.name)
+}
+
+/// Refuses an Ingress if no site can serve one. The application could then run nowhere.
+fn require_controller(app: &Value, name: &str, decision: &DecisionRecord) -> Outcome {
+    let lacks = |one: &Rejection| one.message.ends_with("which spec.expose needs");
+    let mut sites = decision.candidates.iter();
+    if !decision.others.is_empty() || !sites.all(|site| site.rejections.iter().any(lacks)) {
+        return Ok(());
+    }
+    let is_it = |one: &&Value| one["kind"] == "Ingress" && one["metadata"]["name"] == name;
+    let help = manifests(app).iter().find(is_it).and_then(|ingress| {
+        let mut ingress = ingress.clone();
+        ingress["metadata"]["namespace"] = app["metadata"]["namespace"].clone();
+        let advice = advice(&ingress, manifests(app), &[], Gateway::Services)?;
+        let (_, command) = advice.split_once(": krakectl expose service/")?;
+        Some(format!(
+            "publish its Service, without the paths, TLS and annotations of the Ingress: krakectl expose service/{command}"
+        ))
+    });
+    let help = help.unwrap_or_else(|| {
+        "publish a Service, or let a site's operator set `ingress_http` of its gateway".to_owned()
+    });
+    let text = format!("ingress/{name} cannot be published: no gateway has an ingress controller");
+    Err(Report::new(Exit::Invalid, "invalid", text)
+        .help(help)
+        .into())
 }
 
 /// What gateways would serve for the entries of an object, and what is wrong with these.
@@ -253,24 +320,12 @@ async fn with_address(session: &Session, target: &Target, named: Named<'_>) -> O
 pub async fn run(session: &Session, arguments: &ExposeArgs) -> Outcome {
     let (named, common) = (arguments.named()?, &arguments.common);
     let target = target_of(session, named).await?;
-    let edit = |spec: &mut Value| {
-        arguments.apply(named, spec);
-        // The node accepts any entry for plain objects, because they may still change.
-        let is_checked = !arguments.remove && named.is_in(&json!({"spec": spec}));
-        match resolved(spec, named).1.pop().filter(|_| is_checked) {
-            Some(FieldError { path, message }) => {
-                let text = format!(
-                    "{}/{} cannot be published: {message}",
-                    named.key, named.name
-                );
-                let mut report = Report::new(Exit::Invalid, "invalid", text);
-                report.help.extend(flag_for(&path).map(str::to_owned));
-                Err(report.into())
-            }
-            None => Ok(Vec::new()),
-        }
+    let edit = |spec: &mut Value| arguments.edit(named, spec).map(|()| Vec::new());
+    let check = |app: &Value, decision: &DecisionRecord| match named.key {
+        "ingress" if !arguments.remove => require_controller(app, named.name, decision),
+        _ => Ok(()),
     };
-    let written = common.write(session, &target, edit).await?;
+    let written = common.write(session, &target, edit, check).await?;
     let (mut app, is_real) = (written.app, common.dry_run == DryRun::None);
     for effect in written
         .effects
@@ -287,7 +342,7 @@ pub async fn run(session: &Session, arguments: &ExposeArgs) -> Outcome {
         status: "True".to_owned(),
     };
     if common.wait && has_pods(&app) {
-        wait_for(Goal::Running).await?;
+        wait_for(written.goal).await?;
     }
     if is_served {
         app = with_address(session, &target, named).await?;
@@ -321,6 +376,14 @@ pub async fn run(session: &Session, arguments: &ExposeArgs) -> Outcome {
         lines.extend(directions(&app, named));
     }
     common.print(session, &app, &lines)?;
+    let namesakes = manifests(&app).iter().filter(|one| is_kind(one, key));
+    let known = Vec::from_iter(namesakes.map(|one| cell(&one["metadata"]["name"])));
+    if !arguments.remove && !named.is_in(&app) && !known.is_empty() {
+        let known = known.join(", ");
+        (session.ui).note(&format!(
+            "warning: there is no {key} {name} now, only {known}"
+        ));
+    }
     for kind in [ConditionType::Exposed, ConditionType::Https]
         .iter()
         .filter(|_| is_served)
@@ -376,6 +439,31 @@ mod tests {
                 Line::parse_from(["expose"].into_iter().chain(line.split(' ')));
             arguments.apply(arguments.named().unwrap(), &mut spec);
             assert_eq!(spec["expose"], entries, "{line}");
+        }
+    }
+
+    #[test]
+    fn an_entry_keeps_its_port_until_another_one_is_named() {
+        let mut spec = json!({});
+        for (ports, line, published) in [
+            (&[80][..], "svc/web", &[80][..]),
+            (&[80, 9090], "svc/web --host a.org", &[80]),
+            (&[80, 9090], "svc/web --port 9090", &[9090]),
+            (&[80, 443], "svc/web --port 80", &[80]),
+            (&[80, 443], "svc/web --port 443", &[80, 443]),
+        ] {
+            let ports = Vec::from_iter(ports.iter().map(|port| json!({"port": port})));
+            spec["source"]["manifests"] = json!([{"apiVersion": "v1", "kind": "Service",
+                "metadata": {"name": "web"}, "spec": {"selector": {"a": "b"}, "ports": ports}}]);
+            let Line { arguments } =
+                Line::parse_from(["expose"].into_iter().chain(line.split(' ')));
+            assert!(
+                arguments
+                    .edit(arguments.named().unwrap(), &mut spec)
+                    .is_ok()
+            );
+            let entries = list(&spec, "expose").iter().map(|it| it["port"].clone());
+            assert_eq!(Value::from_iter(entries), json!(published), "{line}");
         }
     }
 

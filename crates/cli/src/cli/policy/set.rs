@@ -56,13 +56,18 @@ pub async fn run(session: &Session, arguments: &SetArgs) -> Outcome {
     } = arguments;
     let target = Target::application(session, &arguments.app);
     let title = format!("the policy of {}", subject(&target));
-    let (app, text) = if *settings == Settings::default() {
+    let (app, text, goal) = if *settings == Settings::default() {
         let app = read(session, &target).await?;
         let text = [vec![format!("{title}:")], lines(&app["spec"])].concat();
-        (app, text)
+        (app, text, Goal::Running)
     } else {
         let written = common
-            .write(session, &target, |spec| Ok(settings.apply(spec)))
+            .write(
+                session,
+                &target,
+                |spec| Ok(settings.apply(spec)),
+                |_, _| Ok(()),
+            )
             .await?;
         let done = if written.is_changed {
             "changed"
@@ -81,7 +86,7 @@ pub async fn run(session: &Session, arguments: &SetArgs) -> Outcome {
                 false => session.ui.note(&effect),
             }
         }
-        (written.app, text)
+        (written.app, text, written.goal)
     };
     if target.name == APP {
         tell_of_others(session, &target).await;
@@ -92,7 +97,7 @@ pub async fn run(session: &Session, arguments: &SetArgs) -> Outcome {
         status: "True".to_owned(),
     });
     let deadline = Deadline::new(Some(common.timeout), common.timeout);
-    let goals = [Goal::Running].into_iter().chain(standby);
+    let goals = [goal].into_iter().chain(standby);
     for goal in goals.filter(|_| common.wait && has_pods(&app)) {
         wait::before(session, vec![target.clone()], &goal, &deadline).await?;
     }

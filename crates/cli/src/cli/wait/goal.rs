@@ -22,6 +22,9 @@ pub enum Goal {
     /// The newest spec runs at a site that its policy allows, and no move is in progress. It is an
     /// immediate error if no site fits.
     Running,
+    /// Like `Running`, for a change that a plan has found this many sites for. The status may
+    /// still show the sites and the constraints from before.
+    Planned(usize),
     /// The application is ready at this site, and has no other copy that runs.
     At(String),
     /// The object exists.

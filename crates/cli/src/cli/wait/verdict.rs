@@ -49,6 +49,13 @@ pub(super) fn judge(target: &Target, goal: &Goal, object: Option<&Value>) -> Pro
         Goal::Ready => is_ready,
         // While the application moves it is ready at its old site, which is not what was applied.
         Goal::Running => is_ready && text(object, "/status/phase") == "Running",
+        Goal::Planned(sites) => {
+            let ready = text(object, "/status/sites").split('/').next();
+            is_ready
+                && text(object, "/status/phase") == "Running"
+                && !has_condition(object, PolicyMet.as_str(), "False")
+                && ready.and_then(|ready| ready.parse().ok()).unwrap_or(1) >= *sites
+        }
         Goal::At(site) => {
             let mut copies = object["status"]["copies"].as_array().into_iter().flatten();
             (is_ready || excused(object).is_some() && is_current(object, &Value::Null))
@@ -76,7 +83,7 @@ pub(super) fn judge(target: &Target, goal: &Goal, object: Option<&Value>) -> Pro
         Goal::Deleted => false,
     };
     let ready = Ready.of(object).filter(|ready| is_current(object, ready));
-    if matches!(goal, Goal::Running | Goal::At(_))
+    if matches!(goal, Goal::Running | Goal::Planned(_) | Goal::At(_))
         && ready.is_some_and(|ready| {
             ready["reason"] == Reason::RolledBack || ready["reason"] == Reason::Paused
         })
@@ -233,7 +240,7 @@ pub(super) fn timed_out(
     state: Option<&Value>,
 ) -> Report {
     let wanted = match goal {
-        Goal::Ready | Goal::Running => "ready".to_owned(),
+        Goal::Ready | Goal::Running | Goal::Planned(_) => "ready".to_owned(),
         Goal::At(site) => format!("ready at {site}"),
         Goal::Created => "there".to_owned(),
         Goal::Deleted => "gone".to_owned(),

@@ -131,6 +131,18 @@ impl Round<'_> {
 
     fn decision_of(&mut self, at: usize) -> DecisionRecord {
         self.instruct(at);
+        // A slot that moved for its score would take the site of a new one.
+        let is_growing = {
+            let mut empty = self.members().filter(|slot| !slot.has_copy()).peekable();
+            empty.peek().is_some() && empty.all(|slot| slot.view.decision.is_none())
+        };
+        let slot = &mut self.slots[at];
+        let waits = is_growing && slot.has_copy();
+        if let Some(order) = slot.view.order.as_mut().filter(|_| waits) {
+            order
+                .stays
+                .get_or_insert("a new copy chooses its site first");
+        }
         let slot = &self.slots[at];
         let view = slot.view.with_found_data(&slot.memory.planner);
         let problem = problem_for(&view, &slot.memory.planner, self.world, Trigger::Plan);

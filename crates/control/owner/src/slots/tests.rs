@@ -240,6 +240,17 @@ fn home_comes_first_then_the_fewest_broken_wishes_then_the_score() {
 }
 
 #[test]
+fn a_preview_gives_the_last_free_site_to_a_new_slot() {
+    let mut tour = Tour::new(&json!({"placement": {"sites": 3}}));
+    tour.world.sites[0].cordoned = true;
+    tour.pass(0).world.sites[0].cordoned = false;
+    tour.edit("one", &json!({"placement": {"sites": 4}}));
+    let preview = preview(&tour.app, &tour.slots, &tour.world, &BTreeMap::new());
+    let chosen = preview.decisions.iter().filter(|one| one.chosen.is_some());
+    assert_eq!((chosen.count(), preview.arrivals.len()), (4, 1));
+}
+
+#[test]
 fn a_wish_that_cannot_be_met_is_reported_and_met_later() {
     let mut tour = Tour::new(&json!({"placement": {"sites": 2, "spread": {"country": 2}}}));
     tour.world.sites[3].free.pods = 1;

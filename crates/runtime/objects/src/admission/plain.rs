@@ -267,7 +267,7 @@ pub(crate) fn check_deletion(catalog: &Catalog, application: &Value) -> Result<(
         .flatten()
     {
         Some(example) => Err(ApiError::forbidden(format!(
-            "the Application {APP} runs the plain objects of {namespace}, such as {example}: delete those, or the namespace"
+            "the Application {APP} runs the plain objects of {namespace}, such as {example}: delete those, or the namespace. To drop only its policy, leave nothing but `source` in its spec"
         ))),
         None => Ok(()),
     }

@@ -83,7 +83,7 @@ fn the_page_leads_from_a_chart_to_https_one_country_and_two_sites() {
     reader.sees("--sites 2", &effects);
     reader.sees(
         "set -n shop",
-        &["country in (DE, FR)", "service/web as shop.example.org"],
+        &["country in (DE, FR)", "service/web:80 as shop.example.org"],
     );
     reader.sees("why", &["dresden", "paris"]);
     // Simulated pods have no log.

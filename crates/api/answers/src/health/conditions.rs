@@ -79,7 +79,7 @@ impl Rules<'_> {
             (PolicyMet, false) => ("violates a constraint", format!("let it move, or change the constraint; {why} has the reason of each site")),
             (WishesMet, false) if self.lacks_sites() && (self.status.is_ready() || self.is_late(since)) => (
                 "runs at fewer sites than requested",
-                format!("lower --sites or relax --require with `krakectl set`; {why} has the reason of each site"),
+                format!("lower the number of sites, or relax the constraints; {why} has the reason of each site"),
             ),
             // `Ready` has another reason while a Job of the earlier revision runs.
             (Synced, false) if one.reason == Reason::RolledBack => (
@@ -91,12 +91,12 @@ impl Rules<'_> {
                 "runs without an object",
                 "correct or delete the object, or ask the site's operator to admit it".to_owned(),
             ),
-            (Exposed, false) => ("is not published", format!("correct it with `krakectl expose`; {describe} shows its addresses")),
+            (Exposed, false) => ("is not published", format!("correct `spec.expose`; {describe} shows its addresses")),
             // A new name waits for its first certificate, and answers HTTP meanwhile.
             (Https, false) if !self.needs_https() && !self.is_late(since) => return self.progresses(&one.message),
             (Https, false) => (
                 "lacks a certificate",
-                "see docs/operate/https.md, or give `krakectl expose` the flags --https=false --redirect=false".to_owned(),
+                "see docs/operate/https.md, or expose it with --https=false --redirect=false".to_owned(),
             ),
             // Any text that looks like a host counts, also that of a Service which only a site has.
             (NeighboursReachable, false) if !self.status.is_ready() && self.found.iter().any(|(state, _)| state.is_trouble()) => ("cannot reach a Service that it names", "see docs/networking.md".to_owned()),

@@ -35,7 +35,8 @@ pub(super) fn origin(target: &Target, app: &Value) -> Outcome<String> {
                 && pin["volumes"] != "standby" =>
         {
             let text = format!("{name} starts from its standby by itself, which no pin prevents");
-            let help = "`krakectl set --unset failover-after` makes it wait for its site";
+            let unset = target.key().command(Action::Set("--unset failover-after"));
+            let help = format!("{unset} makes it wait for its site");
             return Err(Report::new(Exit::Failed, "no-move", text).help(help).into());
         }
         (Some(one), _) => return Ok(one.from),
@@ -61,9 +62,9 @@ pub(super) async fn confirm_standby(
         standby_of(&app).and_then(|one| Some((one.captured_at?, one.site, one.later)))
     else {
         let text = format!("{name} has no complete standby");
-        let help = standby_trouble(&app).unwrap_or(
-            "`krakectl set --standby` creates one while the application runs: see docs/databases.md",
-        );
+        let set = target.key().command(Action::Set("--standby 5m"));
+        let create = format!("{set} creates one while the application runs: see docs/databases.md");
+        let help = standby_trouble(&app).unwrap_or(&create);
         return Err(Report::new(Exit::Failed, "no-standby", text)
             .help(help)
             .into());

@@ -106,7 +106,7 @@ pub(super) fn judge(target: &Target, goal: &Goal, object: Option<&Value>) -> Pro
                 message,
                 object,
                 PolicyMet,
-                "it moves as soon as another site fits, unless it has volumes without `krakectl set --copy-data`, or has `spec.migration.enabled: false`",
+                "it moves as soon as another site fits, unless it has volumes without `spec.migration.data: copy`, or has `spec.migration.enabled: false`",
             )));
         }
         if is_unplaceable && is_current(object, &Value::Null) {

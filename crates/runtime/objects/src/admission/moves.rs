@@ -277,7 +277,7 @@ fn check_pin(federation: &Federation, write: &Write<'_>) -> Result<(), Cause> {
             }) =>
         {
             format!(
-                "the standby of {name} has the names of its claims at {site}. To start on the kept volumes there, first remove it with `krakectl set --unset standby`"
+                "the standby of {name} has the names of its claims at {site}. To start on the kept volumes there, first remove `spec.standby`"
             )
         }
         (Some(PinVolumes::Kept), _) if !has_kept && (left.is_some() || active.is_none()) => {
@@ -342,7 +342,7 @@ pub fn warnings(
     }
     if claims.has_data() || !found.is_empty() {
         warnings.extend(empty_restart(&spec_of(object).0).map(|setting| {
-            format!("with {setting}, the application can restart at another site with empty volumes. The old ones are kept. To take the data along, use spec.migration.data: copy or spec.standby (`krakectl set --copy-data --standby`)")
+            format!("with {setting}, the application can restart at another site with empty volumes. The old ones are kept. To take the data along, use spec.migration.data: copy or spec.standby")
         }));
     }
     warnings

@@ -60,13 +60,15 @@ pub(super) fn unmet(
     }
     if let Some((rule, at)) = violated {
         let pin = spec["placement"]["pin"]["site"].as_str();
+        let copy = format!(
+            "it has volumes. With {} (spec.migration.data: copy) it would move with them",
+            app.command(krake_model::command::Action::Set("--copy-data"))
+        );
         let why = match (pin, spec["migration"]["enabled"].as_bool()) {
             _ if allowed.is_empty() => "no site meets its constraints",
             (Some(pin), _) if allowed.iter().all(|site| *site != pin) => "it is pinned",
             (None, Some(false)) => "`spec.migration.enabled` is false",
-            (None, None) if has_data(old) && !follows(object) => {
-                "it has volumes. With `krakectl set --copy-data` (spec.migration.data: copy) it would move with them"
-            }
+            (None, None) if has_data(old) && !follows(object) => &copy,
             (None, None) if has_data(old) && !sends => "that site cannot send its volumes",
             _ => return warnings,
         };

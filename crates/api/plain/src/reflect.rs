@@ -9,6 +9,7 @@ mod copies;
 #[cfg(test)]
 mod custom_tests;
 mod deletion;
+mod ends;
 mod ingresses;
 mod jobs;
 mod refusals;
@@ -23,7 +24,6 @@ use krake_model::command::Action;
 use krake_model::condition::EventReason;
 use krake_model::decision::Candidate;
 use krake_workload::custom;
-use krake_workload::jobs::Progress;
 use krake_workload::shipped::has_ended;
 use serde_json::Value;
 
@@ -50,8 +50,10 @@ pub struct Namespace<'a> {
     pub serving: &'a [(String, String)],
     /// Whether Jobs get a note with their site. Nodes below level 4 would send it to the sites.
     pub notes_sites: bool,
-    /// The end that the owner has recorded, if the Application is that of one Job.
-    pub end: Option<Progress>,
+    /// The digests of the Jobs and Pods whose end the owner has recorded.
+    pub ended: &'a [String],
+    /// The digests of the Jobs that have failed.
+    pub failed: &'a [String],
 }
 
 /// The command that explains the placement of a plain object's namespace.
@@ -101,12 +103,13 @@ pub fn reflect(namespace: Namespace<'_>, now: Timestamp) -> Changes {
             if kind(stored) == "Ingress" {
                 ingresses::show(&mut object, &seen, namespace);
             }
+            ends::show(&mut object, stored, &seen, namespace, now);
             if namespace.notes_sites && kind(stored) == "Job" {
-                jobs::show_absent(&mut object, &seen, namespace.end, now);
+                jobs::show_absent(&mut object, &seen, now);
                 jobs::show_site(&mut object, stored, namespace);
             }
             let refusal = refusals::show(&mut object, namespace, now);
-            let preemption = jobs::preemption(stored, namespace);
+            let preemption = jobs::preemption(stored, &object, namespace);
             for (reason, message) in [
                 (EventReason::Refused, refusal),
                 (EventReason::Preempted, preemption),

@@ -23,7 +23,6 @@ use krake_node_catalog::records::{self, APPLICATIONS, CopyReport, ReportedState}
 use krake_owner::status::EventDraft;
 use krake_plain::reflect::{Changes, Namespace, SiteCopy, Standing, Warning, reflect};
 use krake_workload::custom::group_of;
-use krake_workload::jobs::Progress;
 use krake_workload::needs::kind_of;
 use krake_workload::shipped::{is_refused, origin};
 use parking_lot::Mutex;
@@ -311,18 +310,12 @@ impl Reflector {
             let mut sent = manifests.iter().filter_map(origin);
             app.is_job() && sent.any(|(uid, _)| job["metadata"]["uid"] == uid)
         });
-        let ends = [
-            (&status.failed_jobs, Progress::Failed),
-            (&status.completed_jobs, Progress::Succeeded),
-        ];
-        let end = ends
-            .into_iter()
-            .find(|(jobs, _)| job.is_some() && !jobs.is_empty());
         let failed = failed.filter(|_| job.is_some() || !app.is_job());
         let reason = failed.as_ref().map(|one| one.reason.clone());
         let namespace = Namespace {
             notes_sites: Feature::Batches.is_allowed(&self.catalog),
-            end: end.map(|(_, end)| end),
+            ended: &status.completed_jobs,
+            failed: &status.failed_jobs,
             serving: &custom::serving(&self.catalog, &Vec::from_iter(refused.map(kind_of))),
             unsuitable: &failed.map(|one| one.candidates).unwrap_or_default(),
             objects,

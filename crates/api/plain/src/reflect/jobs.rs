@@ -35,19 +35,19 @@ pub(super) fn show_site(job: &mut Value, stored: &Value, namespace: Namespace<'_
 
 /// Says that a Job has been preempted. Nothing else takes an open Job from its site before it has
 /// another one.
-pub(super) fn preemption(stored: &Value, namespace: Namespace<'_>) -> Option<String> {
+pub(super) fn preemption(stored: &Value, job: &Value, namespace: Namespace<'_>) -> Option<String> {
     let annotations = &stored["metadata"]["annotations"];
     let (site, copies) = (annotations[SITE].as_str()?, namespace.copies);
     let is_withdrawn =
         !copies.is_empty() && copies.iter().all(|one| one.standing == Standing::Ends);
-    let is_open = !has_ended(stored) && !crate::is_deleted(stored) && namespace.end.is_none();
+    let is_open = !has_ended(job) && !crate::is_deleted(stored);
     (is_withdrawn && is_open && is_apart(stored) && annotations[PREEMPTIBLE] == "true").then(|| {
         format!("{site} has stopped it for a lost service, or for a Job with a higher priority; it waits again")
     })
 }
 
 /// Does what a cluster would do for a Job that is placed by itself, and that no live site has.
-pub(super) fn show_absent(job: &mut Value, seen: &Seen<'_>, end: Option<Progress>, now: Timestamp) {
+pub(super) fn show_absent(job: &mut Value, seen: &Seen<'_>, now: Timestamp) {
     if !is_apart(job) || has_ended(job) || !seen.live.is_empty() {
         return;
     }
@@ -56,11 +56,7 @@ pub(super) fn show_absent(job: &mut Value, seen: &Seen<'_>, end: Option<Progress
         condition(&status, "Suspended").is_some_and(|one| one["status"] == "True"),
         Progress::of_plain(job) == Progress::Suspended,
     );
-    // The owner has recorded the end, but the report was lost with the site and the last leader.
-    if let Some(end) = end {
-        status = crate::derived::job_status(job, end);
-        status["conditions"][0]["lastTransitionTime"] = now.to_seconds_string().into();
-    } else if was != is {
+    if was != is {
         let (holds, reason) = if is {
             ("True", "JobSuspended")
         } else {

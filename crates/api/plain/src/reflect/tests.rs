@@ -362,3 +362,41 @@ fn a_route_has_only_the_status_of_its_present_site() {
         assert_eq!(objects[0]["status"], expected);
     }
 }
+
+#[test]
+fn the_end_of_a_job_is_shown_exactly_when_the_owner_has_recorded_it() {
+    let mut job = object("Job", &json!({}));
+    job["status"] = json!({"active": 1});
+    let manifests = [manifest_of(&job)];
+    let (own, other) = ([krake_workload::digest(&manifests[0])], ["0a".to_owned()]);
+    let done = json!({"conditions": [{"type": "Complete", "status": "True"}]});
+    let has_it = BTreeMap::from([(title(&job), report(2, done, Value::Null))]);
+    let lacks_it = BTreeMap::new();
+    let end = |state, objects, ended: &[String], failed: &[String]| {
+        let copy = SiteCopy {
+            site: "oslo",
+            standing: Counts,
+            state,
+            objects,
+            has_newest: true,
+        };
+        let namespace = Namespace {
+            objects: std::slice::from_ref(&job),
+            manifests: &manifests,
+            copies: &[copy],
+            ended,
+            failed,
+            ..Namespace::default()
+        };
+        let written = super::reflect(namespace, NOW).written;
+        written.first().unwrap_or(&job)["status"]["conditions"][0]["type"].clone()
+    };
+    // If the site died now, the Job would run again.
+    assert_eq!(end(Ready, Some(&has_it), &other, &[]), Value::Null);
+    assert_eq!(end(Ready, Some(&has_it), &own, &[]), "Complete");
+    // The report was lost with the site and the last leader.
+    assert_eq!(end(Unknown, None, &own, &[]), "Complete");
+    assert_eq!(end(Ready, Some(&lacks_it), &own, &own), "Failed");
+    assert_eq!(end(Ready, Some(&lacks_it), &other, &other), Value::Null);
+    assert_eq!(end(Progressing, None, &own, &[]), Value::Null);
+}

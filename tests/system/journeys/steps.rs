@@ -156,13 +156,24 @@ impl Team {
 
     fn write_policy(&mut self, shell: &Shell) {
         if self.uses_helm {
-            self.must(shell, "krakectl", "wait app objects --for=created");
-            let patch = json!({"spec": self.policy(true)});
-            self.must(
-                shell,
-                "kubectl",
-                &format!("patch application objects --type merge -p '{patch}'"),
-            );
+            let mut flags = match self.country {
+                Some(code) => format!("--require 'country = {code}'"),
+                None => "--unset require".to_owned(),
+            };
+            for (more, applies) in [
+                (
+                    format!(" --sites {} --jobs once", self.sites),
+                    self.sites > 1,
+                ),
+                (" --volumes each".into(), self.sites > 1 && self.has_volume),
+                (" --standby 1m".into(), self.has_standby),
+            ] {
+                flags.extend(applies.then_some(more));
+            }
+            self.must(shell, "krakectl", &format!("set --weight carbon=1 {flags}"));
+            if self.is_exposed {
+                self.must(shell, "krakectl", "expose service/web --https=false");
+            }
         } else {
             let previous = self.previous.take();
             self.deploy(shell, self.release.clone().unwrap());

@@ -111,7 +111,7 @@ impl Team {
         if self.uses_helm { "objects" } else { "web" }
     }
 
-    /// The spec without its source, as a merge patch.
+    /// The spec without its source.
     pub(crate) fn policy(&self, has_jobs: bool) -> Value {
         let require = Vec::from_iter(self.country.map(|code| format!("country = {code}")));
         let mut spec = json!({"placement": {"weights": {"carbon": 1}, "require": require}});

@@ -1,14 +1,9 @@
 //! `GET /openapi/v2`: an OpenAPI document of version 2 with the built-in types.
 //!
-//! kubectl validates a `v1` List with it, and Argo CD finds there how lists merge. Both read it as
-//! protobuf. There, the definition of any other kind allows everything, and so leaves its objects
-//! to the server, which checks more rules and suggests the field that was probably meant.
-//!
-//! Terraform reads it as JSON, and replaces an object at each change unless it finds its fields. So
-//! that form has them, except for custom resources, whose definitions Terraform reads itself.
+//! Other kinds are described for the [`Reader`] that asks.
 
 use axum::body::Body;
-use http::{HeaderMap, HeaderValue, Response, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Response, header};
 use serde_json::{Map, Value, json};
 
 use crate::discovery::schema_name;
@@ -21,15 +16,43 @@ const TITLE: &str = "Krake";
 /// The document's version. It never changes.
 const VERSION: &str = "v1";
 
+const METADATA: &str = "#/definitions/io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
+const OPEN: &str = "x-kubernetes-preserve-unknown-fields";
+/// The keywords that say how a value is divided among its managers.
+const MERGING: [&str; 4] = [
+    "default",
+    "x-kubernetes-list-map-keys",
+    "x-kubernetes-list-type",
+    "x-kubernetes-map-type",
+];
+
+/// The clients that need different definitions of the kinds that are not built in.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reader {
+    /// Validates a `v1` List. A definition allows everything, and so leaves its objects to the
+    /// server, which checks more rules and suggests the field that was probably meant.
+    Kubectl,
+    /// Reads JSON, and replaces an object at each change unless it finds its fields. It reads the
+    /// definitions of custom resources itself.
+    Terraform,
+    /// Compares fields with their managers. Its server-side diff ignores a field that is not
+    /// described.
+    Argo,
+}
+
 /// Answers in the format that the client accepts. kubectl only accepts protobuf.
 pub(crate) fn answer(registry: &Registry, headers: &HeaderMap) -> Response<Body> {
-    let accept = headers
-        .get(header::ACCEPT)
-        .and_then(|value| value.to_str().ok())
-        .unwrap_or_default();
-    let is_json = !accept.contains("proto-openapi.spec.v2");
-    let definitions = definitions(registry, is_json);
-    if is_json {
+    let has = |name: HeaderName, part: &str| {
+        let text = headers.get(name).and_then(|value| value.to_str().ok());
+        text.is_some_and(|text| text.contains(part))
+    };
+    let reader = match has(header::ACCEPT, "proto-openapi.spec.v2") {
+        false => Reader::Terraform,
+        true if has(header::USER_AGENT, "argocd") => Reader::Argo,
+        true => Reader::Kubectl,
+    };
+    let definitions = definitions(registry, reader);
+    if reader == Reader::Terraform {
         let info = json!({"title": TITLE, "version": VERSION});
         let mut document = json!({"swagger": "2.0", "info": info, "paths": {}});
         document["definitions"] = definitions.into();
@@ -42,16 +65,24 @@ pub(crate) fn answer(registry: &Registry, headers: &HeaderMap) -> Response<Body>
     response
 }
 
-fn definitions(registry: &Registry, has_fields: bool) -> Map<String, Value> {
+fn definitions(registry: &Registry, reader: Reader) -> Map<String, Value> {
     let mut definitions = Map::new();
     for kind in registry.all() {
         if let Some(found) = types::of_kind(&kind.api_version(), &kind.kind) {
             types::schemas::publish(found, Style::V2, &mut definitions);
         } else {
             let gvk = json!([{"group": kind.group, "version": kind.version, "kind": kind.kind}]);
-            let is_described = has_fields && !registry.is_defined(&kind);
-            let schema = kind.schema.as_ref().filter(|_| is_described);
-            let mut definition = schema.map_or_else(|| json!({}), fields_of);
+            let schema = kind.schema.as_ref().filter(|_| match reader {
+                Reader::Kubectl => false,
+                Reader::Terraform => !registry.is_defined(&kind),
+                Reader::Argo => true,
+            });
+            let mut definition = schema.map_or_else(|| json!({}), |it| fields_of(it, reader));
+            if reader == Reader::Argo {
+                // It would fail on a field that a newer node has written.
+                (definition["type"], definition[OPEN]) = ("object".into(), true.into());
+                definition["properties"]["metadata"] = json!({"$ref": METADATA});
+            }
             definition["x-kubernetes-group-version-kind"] = gvk;
             definitions.insert(schema_name(&kind), definition);
         }
@@ -61,21 +92,26 @@ fn definitions(registry: &Registry, has_fields: bool) -> Map<String, Value> {
 
 /// The types and fields of a structural schema. Version 2 cannot describe a part of a value, so one
 /// that may have unknown fields gets no type.
-fn fields_of(schema: &Value) -> Value {
-    let is_open = |schema: &Value| schema["x-kubernetes-preserve-unknown-fields"] == true;
+fn fields_of(schema: &Value, reader: Reader) -> Value {
+    let is_open = |schema: &Value| schema[OPEN] == true && reader != Reader::Argo;
     if is_open(schema) || is_open(&schema["items"]) || !schema["type"].is_string() {
         return json!({});
     }
     let mut plain = json!({"type": schema["type"]});
     if let Some(Value::Object(properties)) = schema.get("properties") {
         let each = properties.iter();
-        let each = each.map(|(name, inner)| (name.clone(), fields_of(inner)));
+        let each = each.map(|(name, inner)| (name.clone(), fields_of(inner, reader)));
         plain["properties"] = Value::Object(each.collect());
     } else if let Some(keyword) = ["items", "additionalProperties"]
         .into_iter()
         .find(|keyword| schema[keyword].is_object())
     {
-        plain[keyword] = fields_of(&schema[keyword]);
+        plain[keyword] = fields_of(&schema[keyword], reader);
+    }
+    for keyword in MERGING.into_iter().filter(|_| reader == Reader::Argo) {
+        if let Some(value) = schema.get(keyword) {
+            plain[keyword] = value.clone();
+        }
     }
     plain
 }
@@ -155,5 +191,20 @@ mod tests {
         let wanted = b"\x0a\x032.0\x12\x0b\x0a\x05Krake\x12\x02v1\x42\x00\x4a\x00";
         assert_eq!(document(&Map::new()), wanted);
         assert_eq!(field(25, &[0; 300])[..4], [0xca, 0x01, 0xac, 0x02]);
+    }
+
+    #[test]
+    fn argo_learns_how_each_field_is_divided_among_its_managers() {
+        let list = json!({"type": "array", "x-kubernetes-list-type": "atomic",
+            "items": {"type": "object", OPEN: true}});
+        let spec = json!({"type": "object", "properties": {"all": list}});
+        assert_eq!(
+            fields_of(&spec, Reader::Terraform)["properties"]["all"],
+            json!({})
+        );
+        assert_eq!(
+            fields_of(&spec, Reader::Argo)["properties"]["all"],
+            json!({"type": "array", "x-kubernetes-list-type": "atomic", "items": {"type": "object"}})
+        );
     }
 }

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use k8s_openapi::ByteString;
-use krake_driver::{BackendError, Workload};
+use krake_driver::{BackendError, Code, Workload};
+use krake_workload::custom::is_optional;
 use krake_workload::data::CLAIM;
 use krake_workload::pods::pods_of;
-use krake_workload::scalers::scalers_of;
+use krake_workload::scalers::{Scaler, scalers_of};
 use krake_workload::{ignored, list};
 use kube::api::{Api, DynamicObject};
 use serde_json::{Value, json};
@@ -46,6 +47,9 @@ impl Inner {
             };
             if let Some(running) = running {
                 keep_replicas(&mut manifest, &running, scaler.to_zero);
+            } else if manifest["spec"]["replicas"] == 0 && self.lacks(workload, scaler).await {
+                // An optional ScaledObject is left out here, so nothing would wake the workload.
+                manifest["spec"]["replicas"] = scaler.needed().into();
             }
         }
         drop_server_fields(&mut manifest);
@@ -72,6 +76,19 @@ impl Inner {
         }
         self.divert(&object, namespace, &mut manifest);
         Ok(manifest)
+    }
+
+    /// Whether the cluster does not serve the kind of an autoscaler.
+    async fn lacks(&self, workload: &Workload, scaler: Scaler<'_>) -> bool {
+        let mut manifests = workload.components.iter();
+        let source = manifests.find(|one| is_optional(one) && Scaler::read(one) == Some(scaler));
+        let Some(Ok(source)) = source.map(reference) else {
+            return false;
+        };
+        let found = self.cluster.resource(&source.api_version, &source.kind);
+        found
+            .await
+            .is_err_and(|error| error.code == Code::Unsupported)
     }
 }
 

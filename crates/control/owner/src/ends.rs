@@ -17,13 +17,14 @@ use crate::{Memory, StoredApp, continuity, revisions, transfers, volumes};
 
 /// The digests of the Jobs that have failed permanently.
 pub(crate) fn failed(app: &StoredApp, memory: &Memory) -> BTreeSet<String> {
-    let report = continuity::seen(app, memory);
-    // A site counts a plain Job as ended and ready, whatever its result.
+    // A site counts a plain Job as ended and ready, whatever its result. The end is recorded from
+    // any report, so the result must be, too.
     let has_failed = |job: &&JobOutline| {
-        let object = report
+        let reports = memory.copies.reports.iter();
+        let mut objects = reports
             .filter(|one| one.completed.contains(&job.digest))
-            .and_then(|one| one.objects.get(&format!("Job/{}", job.name)));
-        app.status.failed_jobs.contains(&job.digest) || object.is_some_and(ObjectReport::has_failed)
+            .filter_map(|one| one.objects.get(&format!("Job/{}", job.name)));
+        app.status.failed_jobs.contains(&job.digest) || objects.any(ObjectReport::has_failed)
     };
     let plain = app
         .outline

@@ -342,7 +342,7 @@ async fn call_off(
 }
 
 async fn status(State(shared): State<Shared>) -> Json<Value> {
-    let lost = shared.name == "lonely";
+    let lost = matches!(shared.name, "lonely" | "isolated");
     // Of two sites one votes: the one that is not cordoned, unless both are.
     let (service, mut voters) = (&shared.service, ["dresden", "paris"]);
     if is_cordoned(service, voters[0]).await && !is_cordoned(service, voters[1]).await {
@@ -350,7 +350,7 @@ async fn status(State(shared): State<Shared>) -> Json<Value> {
     }
     let [voter, learner] = voters;
     let mut status = json!({
-        "federation": {"name": "test", "id": "f-1", "shards": 1}, "servedBy": shared.name, "isolated": false,
+        "federation": {"name": "test", "id": "f-1", "shards": 1}, "servedBy": shared.name, "isolated": shared.name == "isolated",
         "sites": [{"name": "dresden", "node": "a", "state": "Alive", "addresses": []},
             {"name": "paris", "node": "b", "state": if lost { "Lost" } else { "Alive" }, "addresses": []}],
         "groups": [{"group": "meta", "leader": voter, "term": 1, "voters": [voter], "learners": [learner]},

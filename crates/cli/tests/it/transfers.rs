@@ -162,3 +162,20 @@ fn a_standby_is_shown_with_its_age_and_used_with_a_warning() {
     assert!(used.stderr.contains("if paris is only cut off"), "{used:?}");
     assert_eq!(scene.pin(), json!(["dresden", "standby"]));
 }
+
+#[test]
+fn the_last_of_two_sites_says_at_once_how_to_start_from_the_standby() {
+    let scene = Scene::new();
+    let standby = json!({"id": "1", "site": "dresden", "capturedAt": "2026-01-01T00:00:00Z", "maxLossSeconds": 900, "bytes": 9});
+    scene.set(&json!({"standby": standby}));
+    let node = scene.federation.node("isolated");
+    let ended = Krakectl::new(&[&node.address]).run(&["move", "db", "--use-standby", "--wait"]);
+    assert!(
+        ended
+            .stderr
+            .contains("`krakectl delete site paris --force`"),
+        "{ended:?}"
+    );
+    ended.failed(1, "no-move");
+    assert_eq!(scene.pin(), json!([null, null]));
+}

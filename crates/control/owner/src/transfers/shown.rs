@@ -310,6 +310,11 @@ fn current(app: &StoredApp, memory: &Memory, world: &dyn World) -> Option<Said> 
             Reason::FirstCopy,
             "; the first copy for a new one has not ended",
         )
+    } else if standby.motive.is_some() {
+        (
+            Reason::FirstCopy,
+            "; the application is moving there, and gets a new standby afterwards",
+        )
     } else if delay.is_some() {
         (Reason::RefreshFailed, ", and is not being refreshed")
     } else {

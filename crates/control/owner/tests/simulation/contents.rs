@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use krake_model::Steady;
+use krake_model::condition::Reason;
 use krake_model::continuity::{Unready, UnreadyState};
 use krake_model::transfer::{Motive, Stage};
 use krake_workload::{digest, title};
@@ -177,6 +178,16 @@ impl Simulation {
         else {
             return Ok(());
         };
+        let status = &stored.status;
+        let is_used_up = (status.standby.iter().zip(&status.transfer))
+            .any(|(standby, transfer)| standby.site == transfer.to);
+        let is_current = status
+            .conditions
+            .iter()
+            .any(|one| one.reason == Reason::Refreshed);
+        require(!(is_used_up && is_current), || {
+            format!("green standby: {} moves into it at {now:?}", stored.app)
+        })?;
         let has_old = assign.carry_over.copied.iter().any(|moved| {
             let mut kept = stored.kept.iter().filter(|one| one.volume.is_in_place());
             assign.back.is_some()

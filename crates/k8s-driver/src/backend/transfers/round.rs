@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 use krake_driver::{BackendError, Code, Side, TransferOrder};
 use krake_model::Timestamp;
+use krake_model::command::Action;
 use krake_model::transfer::Stage;
 use krake_mover::control::{Order, Task};
 use krake_workload::data::mounted_by;
@@ -306,9 +307,10 @@ impl<'a> Round<'a> {
             .await;
         explained.map(|()| None).map_err(|mut error| {
             if is_beside && error.message.contains("MountVolume") {
-                error.message += match mover.access.is_read_only {
-                    true => ". Restart the application's pods with a rollout, so that the mover can share their mount",
-                    false => ". If the storage cannot mount a volume twice, use `krakectl set --copy-after-stop`",
+                let copy_later = self.order.workload.app.command(Action::Set("--copy-after-stop"));
+                error.message += &match mover.access.is_read_only {
+                    true => ". Restart the application's pods with a rollout, so that the mover can share their mount".to_owned(),
+                    false => format!(". If the storage cannot mount a volume twice, use {copy_later}"),
                 };
             }
             error

@@ -78,7 +78,7 @@ fn tell_undefined(config: &Config, federation: &Federation) {
     let definitions = federation.definitions();
     let names = config.metric_names().into_iter();
     let names: Vec<&str> = names
-        .filter(|name| !definitions.contains_key(*name))
+        .filter(|name| !definitions.contains_key(*name) && !config.power.names(name))
         .collect();
     if let [first, ..] = names[..] {
         let problem = unknown_metric(first, &definitions);

@@ -84,6 +84,13 @@ impl Services {
                     .bid_apart(request, terms, Vec::new())
                     .await
             }
+            Request::ForDemand(request) => {
+                let terms = krake_placement::trade::Terms {
+                    is_for_demand: true,
+                    ..Default::default()
+                };
+                self.agent.capacity.bid(request, terms).await
+            }
             Request::BidApart(request, terms, names) => {
                 self.agent.capacity.bid_apart(request, terms, names).await
             }

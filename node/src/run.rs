@@ -483,6 +483,8 @@ async fn compose(
     start_upkeep(&parts, config);
     // Before the first report, which waits for their answers.
     let sources = Arc::new(Sources::start(Arc::clone(&reporter), config));
+    let steering = Arc::clone(&reporter).steer(config.watts, Arc::clone(data));
+    tasks.spawn("power", steering);
     tasks.spawn("reporter", reporter.run());
     Ok(Node {
         host,

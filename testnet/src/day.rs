@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use crate::client::NodeClient;
 use crate::process::{ProcessId, write_private};
 use crate::profile::Profile;
+use crate::site::POWER;
 use crate::state::Directory;
 use crate::testnet::companions::{NIGHTLY_AT, submit_nightly};
 
@@ -32,6 +33,20 @@ const HOUR_MIN: Duration = Duration::from_millis(100);
 /// The most applications that a line of the log names.
 const NAMED_MAX: usize = 6;
 
+/// The site that heats a building in the built-in day.
+const HEATED: &str = "dresden";
+
+/// That site wants heat in the morning, and has a cap in the evening.
+fn power_at(hour: i64) -> [(String, f64); 2] {
+    let wanted = if (5..10).contains(&hour) { 200.0 } else { 0.0 };
+    let limit = if (17..21).contains(&hour) {
+        40.0
+    } else {
+        450.0
+    };
+    [(POWER[0].to_owned(), limit), (POWER[1].to_owned(), wanted)]
+}
+
 /// Values by metric.
 type Values = BTreeMap<String, f64>;
 
@@ -39,7 +54,7 @@ type Values = BTreeMap<String, f64>;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Day {
     length: Duration,
-    /// Whether the nightly Job of the demo is submitted.
+    /// Whether it is the built-in day of the demo, with its nightly Job.
     has_job: bool,
     steps: BTreeMap<u32, BTreeMap<String, Values>>,
 }
@@ -82,6 +97,9 @@ impl Day {
                     let (_, value) = before.or_else(|| values.first_key_value())?;
                     Some((metric.clone(), *value))
                 });
+                let is_heated = has_job && site.name == HEATED;
+                let power = is_heated.then(|| power_at(minute / 60));
+                let values = power.into_iter().flatten().chain(values);
                 let step = steps.entry(*minute as u32).or_default();
                 step.insert(site.name.clone(), values.collect());
             }

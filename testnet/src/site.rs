@@ -52,12 +52,19 @@ pub struct Starter {
 
 /// Shorter intervals than the defaults, which are meant for data centers: in a testnet, an
 /// application should move within half a minute.
-const WAITS: [(&str, &str); 5] = [
+const WAITS: [(&str, &str); 4] = [
     ("defaults.reschedule_interval", "5s"),
     ("defaults.hold_for", "10s"),
     ("defaults.ready_timeout", "60s"),
     ("limits.report_interval", "2s"),
+];
+/// The metrics in watts with which each site steers its power.
+pub(crate) const POWER: [&str; 2] = ["power_limit", "power_wanted"];
+/// The settings that released nodes would refuse.
+const NEWER: [(&str, &str); 3] = [
     ("limits.reserve_after", "10s"),
+    ("power.limit", POWER[0]),
+    ("power.wanted", POWER[1]),
 ];
 
 fn insert(table: &mut Table, key: &str, value: Value) -> anyhow::Result<()> {
@@ -261,6 +268,14 @@ impl Starter {
         // The program may have been replaced by an older one.
         let mut state = state.clone();
         state.real_names = state.real_names && self.programs.knows("real_names");
+        if self.programs.knows(NEWER[1].0) {
+            for (key, value) in NEWER {
+                state
+                    .settings
+                    .entry(key.to_owned())
+                    .or_insert_with(|| value.to_owned());
+            }
+        }
         if site.gateway.is_some_and(|gateway| !gateway.dials_out)
             && let Some(files) = self.zone_certificate(&state)
         {

@@ -4,6 +4,7 @@
 //! name.
 
 mod abandoned;
+mod accounts;
 mod adoption;
 mod apply;
 mod callees;
@@ -57,7 +58,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use krake_driver::{Backend, BackendError, Capabilities, Code, Inventory};
+use krake_driver::{Backend, BackendError, Capabilities, Code, Inventory, PodTime};
 use krake_model::real_names::RealNames;
 use krake_model::{AppUid, Epoch, FederationId};
 use kube::api::{Api, DynamicObject, ListParams, Patch, PatchParams, PostParams};
@@ -221,6 +222,8 @@ struct Inner {
     /// Keeps a Job from relying on a shared object whose last user is removing it.
     sharing: tokio::sync::RwLock<()>,
     ended: Mutex<ended::Ended>,
+    /// It is locked after `known`.
+    departed: Mutex<accounts::Departed>,
     withheld: Mutex<roles::Withheld>,
     /// The finding about each application that has an earlier use of a restricted field.
     tolerated: Mutex<BTreeMap<AppUid, String>>,
@@ -434,7 +437,8 @@ impl Inner {
     }
 
     fn forget(&self, uid: AppUid) {
-        self.known.lock().remove(&uid);
+        let known = self.known.lock().remove(&uid);
+        self.departed.lock().note(known.map(|known| known.ledger));
         self.names.lock().forget(uid);
     }
 
@@ -599,6 +603,10 @@ impl Backend for KubernetesBackend {
 
     async fn ping(&self) -> bool {
         self.inner().goes_on().await.is_ok()
+    }
+
+    async fn pod_times(&self) -> Result<Option<Vec<PodTime>>, BackendError> {
+        self.inner().pod_times().await.map(Some)
     }
 
     async fn usage_changed(&self) {

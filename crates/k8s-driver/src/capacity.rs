@@ -21,6 +21,7 @@ use crate::cluster::{CALL_TIME, WATCH_BACKOFF, WATCH_SECONDS};
 use crate::endpoints::Addressed;
 use crate::fit::{ClusterState, Growth, Machine, Placed, Pods, Shared};
 use crate::ledger::ObjectRef;
+use crate::meter::{self, Meter};
 use crate::trouble::{self, Trouble};
 
 /// The namespaces of the site's applications.
@@ -114,6 +115,7 @@ struct State {
     /// Tells that a pod of an application has taken or freed capacity.
     usage: Arc<Notify>,
     shared: Shared,
+    meter: parking_lot::Mutex<Meter>,
     /// The volumes of claims that are bound to one.
     volumes: Part<BTreeMap<String, String>>,
     troubled: Option<mpsc::Sender<Changed>>,
@@ -138,6 +140,10 @@ impl State {
             .as_ref()
             .is_none_or(|(namespace, _)| self.used.lock().contains(namespace));
         self.changes += u64::from(is_ours);
+        if let Ok(event) = news {
+            let is_used = |namespace: &str| self.used.lock().contains(namespace);
+            self.meter.lock().take(event, is_used, meter::now());
+        }
         let is_scheduled = |pods: &Pods| {
             let known = pod
                 .as_ref()
@@ -300,6 +306,26 @@ impl Capacity {
             .addressed
             .synced
             .then(|| look(&state.addressed.known, &state.pods.known))
+    }
+
+    /// Meters these pods from now on, unless the watch has shown their end.
+    pub(crate) fn meter_too(&self, pods: Vec<DynamicObject>) {
+        let state = self.state.borrow();
+        for pod in pods {
+            let namespace = pod.namespace().unwrap_or_default();
+            if state.pods.known.get(&namespace, &pod.name_any()).is_some() {
+                state
+                    .meter
+                    .lock()
+                    .take(&Event::Apply(pod), |_| true, meter::now());
+            }
+        }
+    }
+
+    /// Uses the times of the pods. `None` until they have been read.
+    pub(crate) fn with_meter<T>(&self, using: impl FnOnce(&mut Meter) -> T) -> Option<T> {
+        let state = self.state.borrow();
+        state.pods.synced.then(|| using(&mut state.meter.lock()))
     }
 
     /// How often claims, or pods of applications, have changed. `None` until the pods have been read.

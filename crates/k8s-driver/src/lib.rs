@@ -29,6 +29,7 @@ mod kind_name;
 mod kubevirt;
 mod leases;
 mod ledger;
+mod meter;
 mod movers;
 mod naming;
 mod openshift;

@@ -71,7 +71,7 @@ pub fn best_site(problem: &Problem) -> Option<&SiteState> {
         let metrics = scale.metrics(problem, site);
         let sum = scale.sum(site, &metrics);
         let bonus = match best {
-            _ if !is_current(&site) => 0.0,
+            _ if !is_current(&site) => crate::decide::demand::bonus(problem, site).unwrap_or(0.0),
             Some((.., rival)) if problem.policy.uses_min_gains => {
                 let there = scale.metrics(problem, rival);
                 gains::bonus(
@@ -185,20 +185,33 @@ impl<'a> Scale<'a> {
     }
 }
 
-/// The places whose labels, kinds and gateway suit an application, unless all do. Room, cordons
-/// and constraints on metrics change all the time, and are left out.
+/// The places that could run an application if they were empty, unless all could. Cordons and
+/// constraints on metrics change all the time, and are left out.
 pub fn allowed_places(
     policy: &ResolvedPolicy,
     needs: &Needs,
     sites: &[SiteState],
     here: &str,
 ) -> Option<Vec<String>> {
+    // Jobs can run in turn.
+    let at_once = if needs.runs.is_empty() {
+        needs.resources
+    } else {
+        needs.largest
+    };
     let suits = |site: &SiteState| {
         let holds = |constraint: &Constraint| {
             matches!(constraint, Constraint::Metric { .. })
                 || constraint.check(&site.labels, &site.metrics).is_ok()
         };
+        let has = |name: &String| {
+            (site.room.iter()).all(|room| room.others.contains_key(name) || room.may_have(name))
+        };
+        // A site that does not answer reports no capacity.
+        let is_large_enough = site.total.pods == 0 || at_once.fits(&site.total);
         policy.require.iter().all(holds)
+            && is_large_enough
+            && needs.others.iter().all(has)
             && needs.kinds.is_subset(&site.kinds)
             && site.gateway >= policy.gateway
     };

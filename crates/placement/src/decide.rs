@@ -1,6 +1,7 @@
 //! The placement decision: filters and scores the sites, chooses one, and records why.
 
 mod choice;
+pub(crate) mod demand;
 mod filters;
 pub(crate) mod gains;
 pub(crate) mod preference;
@@ -18,6 +19,7 @@ pub use krake_workload::jobs::JOB;
 
 pub(crate) use self::choice::Choice;
 use self::choice::choose;
+pub use self::demand::is_for_demand;
 use self::filters::broken;
 pub(crate) use self::filters::filter;
 pub use self::problem::{Activity, Problem, Restrictions, SiteState};

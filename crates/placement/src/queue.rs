@@ -114,6 +114,8 @@ pub enum Call {
     },
     /// The Job with the assignment of this epoch has to give way.
     Preempted(Epoch),
+    /// The site is above its power limit. The application moves if it may, and loses nothing.
+    Shed,
 }
 
 /// The priority in the annotations of an object. Other text than a whole number does not count.

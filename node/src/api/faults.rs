@@ -64,7 +64,7 @@ pub(super) async fn metric(State(shared): State<ApiState>, request: Request) -> 
     faults_only(&shared)?;
     let request: MetricRequest = body_of(request).await?;
     let known = &shared.parts.federation.definitions();
-    if !known.contains_key(&request.name) {
+    if !known.contains_key(&request.name) && !shared.parts.reporter.power.names(&request.name) {
         return Err(ProblemJson::new(
             StatusCode::BAD_REQUEST,
             "krake::unknown-metric",

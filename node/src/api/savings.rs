@@ -10,6 +10,7 @@ use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use http::{StatusCode, header};
 use krake_access::rbac::Wanted;
+use krake_access::roles::APPLICATIONS_OF_SITE;
 use krake_kube_api::ApiError;
 use krake_model::Timestamp;
 use krake_node_catalog::clock::now;
@@ -18,7 +19,7 @@ use krake_node_catalog::kinds::GROUP;
 use krake_node_federation::federation::Federation;
 use krake_node_site::savings;
 use krake_owner::world::World as _;
-use krake_savings::{By, History, Period, Question, Report};
+use krake_savings::{By, History, Period, Question, Report, Size, site_of};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::Semaphore;
@@ -134,10 +135,20 @@ pub(super) async fn report(
     Extension(admitted): Extension<Arc<Admitted>>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, ProblemJson> {
-    let wanted: Selection = read(query)?;
+    let mut wanted: Selection = read(query)?;
     let period = period(wanted.since.as_deref(), wanted.until)?;
     let listing = |namespace: &str| Wanted::new("list", GROUP, "applications").of(namespace, "");
+    let of_site = |site: &str| Wanted::new("list", GROUP, APPLICATIONS_OF_SITE).of("", site);
+    let may_see_site = |site: &str| admitted.caller.may(&of_site(site));
+    // The operator of a site sees what all namespaces have used there.
+    let own_site = Some(shared.parts.federation.site.to_string())
+        .filter(|site| may_see_site(site) && !admitted.caller.may(&listing("")));
+    wanted.site = wanted
+        .site
+        .or(own_site.filter(|_| admitted.caller.is_shared()));
+    let is_operator = wanted.site.as_deref().is_some_and(may_see_site);
     match &wanted.namespace {
+        Some(_) if is_operator => {}
         Some(namespace) => admitted.caller.require(&listing(namespace))?,
         None if wanted.app.is_some() => {
             return Err(ApiError::bad_request("`app` needs `namespace`, too").into());
@@ -145,14 +156,25 @@ pub(super) async fn report(
         None => {}
     }
     let answer = compute(&shared, period, move |federation, history| {
+        let is_unknown = |site: &&String| !history.has_site(site);
+        if let Some(site) = wanted.site.as_ref().filter(is_unknown) {
+            let detail = format!("there is no site `{site}`: `krakectl get sites` lists them");
+            return ProblemJson::new(StatusCode::NOT_FOUND, "krake::unknown-site", detail)
+                .into_response();
+        }
         let mut rights = BTreeMap::<String, bool>::new();
-        let runs = savings::runs(&federation.catalog, |namespace, name, _| {
+        let runs = savings::runs(&federation.catalog, |namespace, name, place| {
+            let is_at_site = is_operator && wanted.site.as_deref() == Some(site_of(place));
             let may_list = || admitted.caller.may(&listing(namespace));
             wanted.namespace.as_ref().is_none_or(|one| one == namespace)
                 && wanted.app.as_ref().is_none_or(|one| one == name)
-                && *rights.entry(namespace.to_owned()).or_insert_with(may_list)
+                && (is_at_site || *rights.entry(namespace.to_owned()).or_insert_with(may_list))
         });
+        let moment = federation.moment();
+        let known = moment.sites().iter().filter(|site| site.total.pods > 0);
+        let capacities = known.map(|site| (site.target.to_string(), Size::of(&site.total, &[])));
         let question = Question {
+            capacities: &Vec::from_iter(capacities),
             by: wanted.by,
             site: wanted.site.as_deref(),
             lists_stays: wanted.app.is_some(),

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use axum::Json;
 use axum::extract::{Request, State};
 use http::StatusCode;
+use krake_config::PowerConfig;
 use krake_metric_sources::units;
 use krake_spec::constraint::unknown_metric;
 use krake_spec::definitions::Definitions;
@@ -39,7 +40,11 @@ pub(super) async fn show(State(shared): State<ApiState>) -> Answer {
 
 pub(super) async fn set(State(shared): State<ApiState>, request: Request) -> Answer {
     let values: Values = body_of(request).await?;
-    let metrics = check(&values.metrics, &shared.parts.federation.definitions())?;
+    let (definitions, power) = (
+        shared.parts.federation.definitions(),
+        &shared.parts.reporter.power,
+    );
+    let metrics = check(&values.metrics, &definitions, power)?;
     let answer = json!({"metrics": metrics});
     let set = shared.parts.reporter.set_metrics(metrics);
     set.map_err(|detail| {
@@ -56,10 +61,11 @@ pub(super) async fn set(State(shared): State<ApiState>, request: Request) -> Ans
 fn check(
     told: &BTreeMap<String, Value>,
     definitions: &Definitions,
+    power: &PowerConfig,
 ) -> Result<BTreeMap<String, f64>, ProblemJson> {
     let (mut metrics, mut wrong) = (BTreeMap::new(), Vec::new());
     for (name, value) in told {
-        match check_one(name, value, definitions) {
+        match check_one(name, value, definitions, power) {
             Ok(value) => {
                 metrics.insert(name.clone(), value);
             }
@@ -78,14 +84,22 @@ fn check(
     Err(ProblemJson::new(status, "krake::invalid-metrics", detail).listing(errors.collect()))
 }
 
-fn check_one(name: &str, value: &Value, definitions: &Definitions) -> Result<f64, String> {
+fn check_one(
+    name: &str,
+    value: &Value,
+    definitions: &Definitions,
+    power: &PowerConfig,
+) -> Result<f64, String> {
     // One of a backend is `BACKEND/METRIC`.
     let metric = name.rsplit_once('/').map_or(name, |(_, metric)| metric);
-    if !definitions.contains_key(metric) {
+    if !definitions.contains_key(metric) && !power.names(name) {
         return Err(unknown_metric(metric, definitions));
     }
     let number = value.as_f64().filter(|number| number.is_finite());
     let number = number.ok_or_else(|| format!("`{name}` is {value}, which is no finite number"))?;
+    if number < 0.0 && power.names(name) {
+        return Err(format!("`{name}` is {number}: give its watts, from 0"));
+    }
     units::check(name, number, definitions)?;
     units::check_allowed(name, number, &definitions.specs)?;
     Ok(number)

@@ -74,6 +74,7 @@ pub async fn test(config: &Config) -> Tested {
     let row = |metric: &str, source: &str, answer: Result<Measured, String>| {
         let name = metric.rsplit_once('/').map_or(metric, |(_, name)| name);
         let unit = definitions.get(name).map(|metric| metric.unit.clone());
+        let unit = unit.or_else(|| config.power.names(metric).then(|| "W".to_owned()));
         let problem = match &answer {
             Err(problem) => problem.clone(),
             Ok(_) if unit.is_none() && !is_alone => unknown_metric(name, &definitions),

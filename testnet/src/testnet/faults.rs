@@ -12,6 +12,7 @@ use nix::sys::signal::Signal;
 use super::Testnet;
 use crate::kube::RealCluster;
 use crate::process;
+use crate::site::POWER;
 use crate::state::{KubeKind, SiteState, State, Wish, unknown};
 
 /// How long to wait until a restarted site is ready. It may stay unready while other sites are
@@ -302,7 +303,18 @@ fn check_metric(
     value: f64,
     definitions: &BTreeMap<String, MetricDefinition>,
 ) -> anyhow::Result<()> {
-    let known: Vec<&str> = definitions.keys().map(String::as_str).collect();
+    if POWER.contains(&name) {
+        anyhow::ensure!(
+            (0.0..f64::INFINITY).contains(&value),
+            "{name} cannot be {value}: give its watts, from 0"
+        );
+        return Ok(());
+    }
+    let known: Vec<&str> = definitions
+        .keys()
+        .map(String::as_str)
+        .chain(POWER)
+        .collect();
     let Some(definition) = definitions.get(name) else {
         return Err(unknown("metric", name, &known));
     };

@@ -29,6 +29,7 @@ mod open_files;
 mod operators;
 mod plain;
 mod pods;
+mod power;
 mod python_krake;
 mod queues;
 mod real_names;

@@ -10,7 +10,7 @@ use krake_tests::{Site, Testnet, program, refused, run_within, succeeded, wait_f
 const SOON: Duration = Duration::from_secs(120);
 const LIMITED: &str = "limits each socket";
 
-fn at_socket(site: &Site, line: &str) -> Output {
+pub(crate) fn at_socket(site: &Site, line: &str) -> Output {
     let socket = format!("unix://{}", site.data_dir.join("api.sock").display());
     let mut krakectl = Command::new(program("krakectl"));
     run_within(

@@ -13,7 +13,7 @@
   const metrics = $derived(Object.keys(decision.weights));
   const full = $derived(Math.max(1, ...decision.candidates.map(({ score }) => score ?? 0)));
 
-  function partsOf({ terms, stickiness }: Candidate) {
+  function partsOf({ terms, stickiness, demand }: Candidate) {
     const weights = terms.reduce((sum, term) => sum + term.weight, 0) || 1;
     const parts = terms.map(({ metric, raw, expected, normalized, weight }) => ({
       text:
@@ -22,6 +22,7 @@
       points: (normalized * weight) / weights,
       color: series(Math.max(metrics.indexOf(metric), 0)),
     }));
+    if (demand) parts.push({ text: 'demand for power', points: demand, color: GREY });
     const text = decision.minGains ? 'minimum gains' : 'stickiness';
     return stickiness > 1e-6 ? [...parts, { text, points: stickiness, color: GREY }] : parts;
   }

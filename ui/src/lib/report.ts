@@ -46,17 +46,23 @@ export function saved(figures: Figures, baseline: Compared, key: keyof Amounts):
   return actual === null || other === null ? null : other - actual;
 }
 
-/** The use against a baseline, such as `12 % more`. A loss has a colour just as a gain has. */
-export function compared(figures: Figures, baseline: Compared, key: keyof Amounts) {
-  const [amount, other] = [saved(figures, baseline, key), amountsOf(figures, baseline)[key] ?? 0];
+/** The use against a baseline, such as `12 % more`. A loss has a colour if it was avoidable. */
+export function compared({ total, tooSmall }: Report, baseline: Compared, key: keyof Amounts) {
+  const [amount, other] = [saved(total, baseline, key), amountsOf(total, baseline)[key] ?? 0];
   if (amount === null) return { text: 'no data' };
   const percent = other ? Math.round((amount / Math.abs(other)) * 1000) / 10 : 0;
   if (!percent) return { text: 'the same' };
-  return {
-    text: `${number(Math.abs(percent))} % ${percent > 0 ? 'less' : 'more'}`,
-    tone: percent > 0 ? ('good' as const) : ('bad' as const),
-  };
+  const text = `${number(Math.abs(percent))} % ${percent > 0 ? 'less' : 'more'}`;
+  if (percent > 0) return { text, tone: 'good' as const, differs: true };
+  const isAvoidable = baseline !== 'best' || !tooSmall.length;
+  return { text, tone: isAvoidable ? ('bad' as const) : undefined, differs: true };
 }
+
+/** Says that the best single site was out of reach, if it was. */
+export const outOfReach = ({ tooSmall }: Report) =>
+  tooSmall.length
+    ? `The best single site (${tooSmall.join(', ')}) could not have held everything.`
+    : '';
 
 /** The start of each period, and the end of the last one. */
 export const timesOf = (starts: string[], until: string) => [...starts, until].map(Date.parse);

@@ -12,6 +12,7 @@
     PERIODS,
     chosen,
     chosenPeriod,
+    outOfReach,
     saved,
     type Baseline,
   } from '../lib/report';
@@ -60,7 +61,7 @@
 
 <Title text="Savings">
   {#snippet below()}
-    All figures are estimates, from requests and each hour's values.
+    All figures are estimates, from the requests of scheduled pods and each hour's values.
   {/snippet}
   <Choice label="Period" name="since" options={PERIODS} value={since} />
   <button onclick={() => download().catch((failure) => (error = messageOf(failure)))}>
@@ -103,18 +104,20 @@
         {#each baselines as baseline (baseline)}
           <Card title="Against the {BASELINES[baseline]}">
             <div class="columns tiles">
-              <Saved figures={total} {baseline} quantity={CARBON} />
-              <Saved figures={total} {baseline} quantity={COST} />
+              <Saved {report} {baseline} quantity={CARBON} />
+              <Saved {report} {baseline} quantity={COST} />
             </div>
-            <p class="small muted">{MEANINGS[baseline]}</p>
+            <p class="small muted">
+              {(baseline === 'best' && outOfReach(report)) || MEANINGS[baseline]}
+            </p>
           </Card>
         {/each}
       </div>
       {#if [CARBON, COST].some(({ key }) => Math.abs(saved(total, 'withoutWaiting', key) ?? 0) > 1e-9)}
         <Card title="Of that, by Jobs that waited">
           <div class="columns tiles">
-            <Saved figures={total} baseline="withoutWaiting" quantity={CARBON} />
-            <Saved figures={total} baseline="withoutWaiting" quantity={COST} />
+            <Saved {report} baseline="withoutWaiting" quantity={CARBON} />
+            <Saved {report} baseline="withoutWaiting" quantity={COST} />
           </div>
           <p class="small muted">Against a start at once, at the same sites.</p>
         </Card>

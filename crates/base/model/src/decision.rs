@@ -200,10 +200,13 @@ pub struct Candidate {
     pub target: Target,
     /// The verdict.
     pub verdict: Verdict,
-    /// The weighted mean of the terms plus the stickiness. `None` if filtered.
+    /// The weighted mean of the terms, plus stickiness and demand. `None` if filtered.
     pub score: Option<f64>,
     /// What the stickiness added to the score. 0 where the application does not run.
     pub stickiness: f64,
+    /// What the site's unmet demand for power added to the score of a new Job.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub demand: Option<f64>,
     /// The position in `spec.placement.home` of the entry that means this site, counted from 1.
     /// `None` if it is not home.
     #[serde(default, skip_serializing_if = "Option::is_none")]

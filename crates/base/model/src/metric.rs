@@ -293,6 +293,14 @@ pub fn built_in(founded: &BTreeMap<String, MetricDefinition>) -> BTreeMap<String
     derived.into_iter().chain(own).collect()
 }
 
+/// The watts that the federation's applications draw at a site. The node sets this and the next two,
+/// and no defined metric has such a name.
+pub const POWER_USED: &str = "power.used";
+/// The watts that the site's operator allows them.
+pub const POWER_LIMIT: &str = "power.limit";
+/// The watts that the site's operator would like them to draw.
+pub const POWER_WANTED: &str = "power.wanted";
+
 /// The derived metric of greenhouse gases.
 pub const EMISSIONS: &str = "emissions";
 /// The derived metric of the energy's price.

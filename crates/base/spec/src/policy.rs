@@ -56,6 +56,8 @@ pub struct ResolvedPolicy {
     pub strategy: ScoreStrategy,
     /// The weight of each metric. None is negative, and at least one is above 0.
     pub weights: BTreeMap<String, f64>,
+    /// Whether its user has written the weights.
+    pub has_own_weights: bool,
     /// The bonus of the current site, 0 to 1. The strategy decides how it counts.
     pub stickiness: f64,
     /// Whether the minimum gains of the metrics decide the bonus. `stickiness` is its limit then.
@@ -153,6 +155,7 @@ pub fn resolve(
         near: check.near(&placement.near),
         pin: placement.pin.map(Box::new),
         strategy: placement.strategy.unwrap_or_default(),
+        has_own_weights: placement.weights.is_some(),
         weights: match placement.weights {
             Some(weights) => {
                 let wrong = check_weights("spec.placement.weights", &weights, definitions);

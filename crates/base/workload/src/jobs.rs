@@ -12,7 +12,7 @@ use serde_json::Value;
 pub use self::progress::{Progress, SUMMARY};
 pub use self::schedule::next_run;
 pub use self::timing::{
-    DURATION, FINISH_WITHIN, JobOutline, Schedule, Timing, is_suspended_by_user,
+    DURATION, FINISH_WITHIN, JobOutline, Schedule, Timing, is_suspended_by_user, known_duration,
 };
 use crate::needs::{Needs, RUN_ONCE, kind_of};
 use crate::shipped::is_shipped;

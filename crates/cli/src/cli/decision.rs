@@ -104,6 +104,11 @@ fn candidates(record: &DecisionRecord, past: bool) -> String {
             or_dash(price.map(|price| price.replace("-0.00", "0.00")))
         });
     }
+    if record.candidates.iter().any(|one| one.demand.is_some()) {
+        table = table.column("DEMAND", |one| {
+            or_dash(one.demand.map(|bonus| format!("+{bonus:.2}")))
+        });
+    }
     table
         .column("STICKY", |one| {
             or_dash((one.stickiness > 1e-6).then(|| format!("+{:.2}", one.stickiness)))

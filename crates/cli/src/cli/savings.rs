@@ -6,6 +6,7 @@ use clap::{Args, ValueEnum};
 use krake_savings::{Amounts, By, Report};
 
 use super::args::duration;
+use super::decision::now;
 use super::exit::Exit;
 use super::format::Format;
 use super::output::{Table, number_text};
@@ -41,12 +42,34 @@ enum Output {
     Csv,
 }
 
+/// A time, or how long ago it was.
+#[derive(Clone, Copy, Debug)]
+enum Moment {
+    Ago(Duration),
+    At(jiff::Timestamp),
+}
+
+fn moment(text: &str) -> Result<Moment, String> {
+    let in_utc = |time: jiff::civil::DateTime| jiff::tz::Offset::UTC.to_timestamp(time);
+    let time = text.parse().or_else(|_| text.parse().and_then(in_utc));
+    time.map(Moment::At).or_else(|_| {
+        let ago = duration(text).map(Moment::Ago);
+        ago.map_err(|error| format!("{error}; or write a date, such as 2026-04-01"))
+    })
+}
+
 /// Arguments of `report`.
 #[derive(Debug, Args)]
 pub struct ReportArgs {
-    /// How far to look back, such as 12h; sites keep 90d
-    #[arg(long, default_value = "7d", value_parser = duration, value_name = "TIME")]
-    since: Duration,
+    /// The start: how far to look back, such as 12h, or a date or time; sites keep 90d
+    #[arg(long, default_value = "7d", value_parser = moment, value_name = "TIME")]
+    since: Moment,
+    /// The end, in the same forms, such as 2026-04-01 (UTC) or 2026-04-01T00:00:00+02:00 [default: now]
+    #[arg(long, value_parser = moment, value_name = "TIME")]
+    until: Option<Moment>,
+    /// Only what ran at this site. Its operator sees all namespaces there
+    #[arg(long, value_name = "SITE")]
+    site: Option<String>,
     /// What each row is
     #[arg(long, default_value = "app")]
     by: Rows,
@@ -109,6 +132,9 @@ fn groups(report: &Report) -> String {
         .column("WITHOUT DATA", |(_, figures)| {
             rounded(figures.hours_without_data)
         })
+        .column("CORE-HOURS", |(_, figures)| rounded(figures.core_hours))
+        .column("GIB-HOURS", |(_, figures)| rounded(figures.gib_hours))
+        .column("GPU-HOURS", |(_, figures)| rounded(figures.gpu_hours))
         .to_string()
 }
 
@@ -171,8 +197,13 @@ fn notes(report: &Report) -> String {
     let gaps = gaps.into_iter().filter(|(hours, _)| *hours > 0.0);
     let gaps =
         gaps.map(|(hours, what)| format!("{} application-hours have no {what}.\n", rounded(hours)));
-    let method = "Estimated from requests, not measured. A negative saving is a loss.";
-    gaps.collect::<String>() + method
+    let too_small = (!report.too_small.is_empty()).then(|| {
+        let sites = report.too_small.join(", ");
+        format!("The best single site ({sites}) could not have held everything, so that baseline was out of reach.\n")
+    });
+    let method =
+        "Estimated from the requests of scheduled pods, not measured. A negative saving is a loss.";
+    gaps.chain(too_small).collect::<String>() + method
 }
 
 /// A report as `krakectl report` prints it.
@@ -216,7 +247,21 @@ pub async fn run(session: &Session, arguments: &ReportArgs) -> Outcome {
         Rows::Namespace => "namespace",
         Rows::Site => "site",
     };
-    let mut path = format!("/v1/report?by={by}&since={}s", arguments.since.as_secs());
+    let mut path = match arguments.since {
+        Moment::Ago(time) => format!("/v1/report?by={by}&since={}s", time.as_secs()),
+        Moment::At(time) => format!("/v1/report?by={by}&since={time}"),
+    };
+    match arguments.until {
+        Some(Moment::Ago(time)) => {
+            let until = now().plus_millis(-i64::try_from(time.as_millis()).unwrap_or(i64::MAX));
+            path += &format!("&until={until}");
+        }
+        Some(Moment::At(time)) => path += &format!("&until={time}"),
+        None => {}
+    }
+    if let Some(site) = &arguments.site {
+        path += &format!("&site={}", encode(site));
+    }
     if session.namespace_fixed {
         path += &format!("&namespace={}", encode(&session.namespace));
     }

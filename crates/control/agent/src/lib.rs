@@ -10,6 +10,7 @@
 //!
 //! [`reservations`] keeps the capacity that the site has promised, and [`market`] says what it costs
 //! if copies leave for others. [`queue`] orders the applications that wait for capacity.
+//! [`power`] says what a site takes and gives up under a power limit.
 //!
 //! The simulation in `krake-owner` runs this crate together with that one, under faults.
 
@@ -18,6 +19,7 @@ pub mod jobs;
 pub mod machine;
 pub mod market;
 pub mod orders;
+pub mod power;
 pub mod queue;
 mod replicas;
 pub mod reports;

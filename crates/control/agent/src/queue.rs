@@ -16,6 +16,7 @@ use std::sync::Arc;
 use krake_driver::Workload;
 use krake_model::{AppKey, AppUid, Timestamp};
 use krake_placement::queue::{Position, Prospect, Standing, TICKET_MS, Ticket, Turn};
+use krake_workload::jobs::known_duration;
 use krake_workload::pods::pods_of;
 use krake_workload::requests::Amounts;
 use serde_json::{Value, json};
@@ -113,7 +114,13 @@ fn shape_of(Waiter { ticket, workload }: &Waiter) -> String {
         }
         Some(json!([pods.count, spec]))
     });
-    let all = json!([ticket.app.namespace, ticket.needs, Vec::from_iter(pods)]);
+    let duration = known_duration(&workload.components);
+    let all = json!([
+        ticket.app.namespace,
+        ticket.needs,
+        duration,
+        Vec::from_iter(pods)
+    ]);
     krake_workload::digest(&all)
 }
 

@@ -88,6 +88,8 @@ pub(crate) struct Copies {
     pub(crate) ends: Waits<End>,
     /// The epoch of the assignment that its site has preempted.
     pub(crate) preempted: Option<Box<Epoch>>,
+    /// The site that has asked it to leave for its power limit, and until when that counts.
+    pub(crate) shed: Option<Box<(NodeId, Steady)>>,
 }
 
 /// The start of a copy, as this owner has seen it. A new owner gives the copy the whole time again.

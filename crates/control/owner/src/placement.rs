@@ -179,6 +179,8 @@ fn sites_for(
     let complete = |site: &SiteState| {
         let mut site = site.clone();
         let is_current = current == Some(&site.target);
+        site.sheds = (memory.copies.shed.as_deref())
+            .is_some_and(|(node, until)| *node == site.target.node && world.steady() < *until);
         let in_the_way = |going: &&&Target| {
             let has_to_go = !surges && (waits || !is_lost(going));
             **going != &site.target && (going.node == site.target.node || has_to_go)
@@ -464,6 +466,29 @@ mod tests {
             play.settle();
         }
         assert_eq!(play.copies(), "site2:outgoing site1:active");
+    }
+
+    #[test]
+    fn a_site_above_its_power_limit_sheds_only_what_may_move_and_loses_nothing() {
+        let shed = |spec, has_data| {
+            let mut play = Play::with(&[20.0, 300.0], spec);
+            play.app.needs.has_data = has_data;
+            play.settle();
+            play.report(1, ReportedState::Ready);
+            let (call, now) = (krake_placement::queue::Call::Shed, play.world.steady());
+            play.memory.called(node(1), &call, now);
+            play.settle();
+            play.copies()
+        };
+        assert_eq!(shed(json!({}), false), "site1:outgoing site2:active");
+        assert_eq!(
+            shed(json!({"migration": {"enabled": false}}), false),
+            "site1:active"
+        );
+        assert_eq!(
+            shed(json!({"migration": {"enabled": true}}), true),
+            "site1:active"
+        );
     }
 
     #[test]

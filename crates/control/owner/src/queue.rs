@@ -407,6 +407,14 @@ impl Memory {
                 self.copies.preempted = Some(Box::new(*epoch));
                 return true;
             }
+            Call::Shed => {
+                for slot in self.slots.values_mut() {
+                    slot.planner.called(node, call, now);
+                }
+                self.copies.shed = Some(Box::new((node, now.plus_millis(CALL_MS))));
+                self.decide_now();
+                return true;
+            }
         };
         let mut slots = self.slots.values_mut();
         if slots.any(|slot| slot.planner.called(node, call, now)) {

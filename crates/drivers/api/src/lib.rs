@@ -15,6 +15,7 @@ mod copies;
 mod dependents;
 mod instances;
 mod jobs;
+mod meter;
 mod traffic;
 mod transfers;
 mod volumes;
@@ -31,6 +32,7 @@ pub use self::copies::{Copies, Deletion, Fits, Observed, Phase, Survey, Trial, W
 pub use self::dependents::{Alteration, Dependent, DependentKind, is_shown_as_claim};
 pub use self::instances::{Answer, Instance, Instances};
 pub use self::jobs::{KeepsJob, TimedJob};
+pub use self::meter::PodTime;
 pub use self::traffic::{Answered, Traffic};
 pub use self::transfers::{HeldTransfer, Side, TransferOrder, Transfers};
 pub use self::volumes::{Claim, VolumeChange, Volumes};
@@ -187,6 +189,15 @@ pub trait Backend: Copies + Volumes + Instances + Traffic + 'static {
     /// agent then reads the inventory.
     async fn usage_changed(&self) {
         std::future::pending::<()>().await;
+    }
+
+    /// The pods of applications that are scheduled, and those that have ended in the last minutes.
+    /// `None` from a backend without pods: the requests in its manifests then count.
+    ///
+    /// # Errors
+    /// When the pods have not been read yet.
+    async fn pod_times(&self) -> Result<Option<Vec<PodTime>>, BackendError> {
+        Ok(None)
     }
 
     /// The rights that the driver lacks for checks that it can do without, such as `list

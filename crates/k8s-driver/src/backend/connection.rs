@@ -116,6 +116,7 @@ impl Inner {
             moving: parking_lot::Mutex::default(),
             sharing: tokio::sync::RwLock::default(),
             ended: parking_lot::Mutex::default(),
+            departed: parking_lot::Mutex::default(),
             answered: parking_lot::Mutex::default(),
             rewired: Arc::default(),
             claims_changed: Arc::default(),

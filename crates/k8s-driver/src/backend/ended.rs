@@ -40,7 +40,7 @@ pub(super) struct Ended {
     pub(super) keeps: Option<KeepsJob>,
 }
 
-fn job_named(name: &str) -> ObjectRef {
+pub(super) fn job_named(name: &str) -> ObjectRef {
     ObjectRef {
         api_version: "batch/v1".to_owned(),
         kind: "Job".to_owned(),

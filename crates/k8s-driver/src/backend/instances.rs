@@ -125,7 +125,7 @@ impl Inner {
     }
 
     /// Whether Krake has created a namespace of the cluster.
-    async fn has_created(&self, place: &str) -> Result<bool, BackendError> {
+    pub(super) async fn has_created(&self, place: &str) -> Result<bool, BackendError> {
         let found = match self.read_namespace(place).await {
             Err(error) if error.code == Code::Forbidden => None,
             found => found?,

@@ -147,7 +147,10 @@ impl Inner {
         if is_new {
             self.wait_for_account(name).await;
         }
-        self.used.lock().insert(name.to_owned());
+        let is_first_use = self.used.lock().insert(name.to_owned());
+        if is_first_use && !is_new {
+            self.meter_pods_of(name).await;
+        }
         self.namespaces.lock().insert(name.to_owned());
         Ok(())
     }

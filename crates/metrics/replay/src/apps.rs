@@ -308,6 +308,7 @@ impl Played {
             continues: false,
             failover: false,
             waited: 0,
+            of_jobs: false,
         }
     }
 

@@ -234,6 +234,7 @@ impl Grid {
                     hour: Hour::default(),
                     watts: Watts::default(),
                     spans: vec![(day.max(first) * HOUR, (day + 24).min(end) * HOUR)],
+                    outages: Vec::new(),
                     metrics: ["carbon", "price", "pue"].map(means).into(),
                 });
             }

@@ -9,9 +9,8 @@ use std::time::Instant;
 
 use krake_model::{AppKey, AppUid, Timestamp};
 use krake_savings::{
-    Book, Changes, History, Hour, Period, Question, Report, Resident, Size, Watts,
+    Book, Changes, History, Hour, Period, Pod, Question, Report, Resident, Size, Watts,
 };
-use krake_workload::needs::needs_of;
 use serde_json::json;
 
 const APPLICATIONS: i64 = 3000;
@@ -19,19 +18,11 @@ const DAY: i64 = 24 * 3_600_000;
 /// The most that accounting may take of one core, in percent.
 const PERCENT_MAX: f64 = 0.2;
 
-fn describe(uid: &AppUid) -> Option<Resident> {
-    let container = json!({"name": "c", "resources": {"requests": {"cpu": "1", "memory": "1Gi"}}});
-    let manifests = [json!({"apiVersion": "apps/v1", "kind": "Deployment",
-        "spec": {"template": {"spec": {"containers": [container]}}}})];
-    Some(Resident {
-        waited: 0,
-        slot: 0,
-        app: AppKey::new("default", uid.to_string()),
-        size: Size::of(&needs_of(&manifests).ok()?.resources, &manifests),
-        allowed: None,
-        first: None,
-        failover: false,
-    })
+fn describe(pod: &Pod) -> (AppKey, Resident) {
+    (
+        AppKey::new("default", pod.account.to_string()),
+        Resident::default(),
+    )
 }
 
 fn account_a_day() -> Changes {
@@ -42,8 +33,19 @@ fn account_a_day() -> Changes {
     let (mut days, mut runs) = (Vec::new(), BTreeMap::new());
     for now in (0..=DAY).step_by(hour.sampled_every() as usize) {
         let numbers = (0..APPLICATIONS).map(|number| number + now * APPLICATIONS / DAY);
-        let uids = numbers.map(|number| AppUid::new(uuid::Uuid::from_u128(number as u128)));
-        book.sample(now, &metrics, &uids.map(|uid| (uid, 0)).collect(), describe);
+        let pods = numbers.map(|number| Pod {
+            id: number.unsigned_abs(),
+            account: AppUid::new(uuid::Uuid::from_u128(number as u128)),
+            stamp: Some(0),
+            size: Size {
+                cores: 1.0,
+                gib: 1.0,
+                gpus: 0.0,
+            },
+            from: now,
+            to: None,
+        });
+        book.sample(now, &metrics, &Vec::from_iter(pods), describe);
         if now % hour.saved_every() == 0 {
             let changes = book.take_changes();
             black_box(json!([changes.days, changes.runs]).to_string());

@@ -2,38 +2,68 @@
 
 use std::collections::BTreeMap;
 
+use krake_model::metric::{POWER_LIMIT, POWER_USED, POWER_WANTED};
 use krake_model::several::SlotNumber;
 use krake_model::{AppKey, AppUid};
 
+use crate::history::merged;
 use crate::power::{Size, Watts};
 use crate::records::{Day, Hour, Run, Span};
 
 /// The most metrics of a day. With [`SPANS_MAX`], this bounds the size of its record.
-const METRICS_MAX: usize = 12;
+const METRICS_MAX: usize = 15;
 /// The most spans of a day. After so many interruptions, the rest of the day has no data.
 const SPANS_MAX: usize = 100;
 /// The metrics that are kept before all others.
-const FIRST_METRICS: [&str; 5] = ["carbon", "price", "pue", "load", "latency"];
-/// A longer time between two samples is a gap, in milliseconds.
+const FIRST_METRICS: [&str; 8] = [
+    "carbon",
+    "price",
+    "pue",
+    "load",
+    "latency",
+    POWER_USED,
+    POWER_LIMIT,
+    POWER_WANTED,
+];
+/// A longer time between two samples is an outage of the node, in milliseconds.
 const PAUSE_MAX: i64 = 60_000;
+/// An outage up to this length is accounted afterwards, from the pods that the backend still has.
+const OUTAGE_MAX: i64 = 3_600_000;
 
-/// An application at the backend.
-#[derive(Clone, Debug)]
-pub struct Resident {
-    /// Its name.
-    pub app: AppKey,
-    /// Which of its sites this one is.
-    pub slot: SlotNumber,
+/// A pod at the backend, or all machines of an application.
+#[derive(Clone, Copy, Debug)]
+pub struct Pod {
+    /// Identifies it from one sample to the next.
+    pub id: u64,
+    /// Whom it is accounted to.
+    pub account: AppUid,
+    /// Changes when the [`Resident`] of its account may have changed. `None` keeps the known one.
+    pub stamp: Option<u64>,
     /// Its requests.
     pub size: Size,
+    /// When it was scheduled.
+    pub from: i64,
+    /// When it ended.
+    pub to: Option<i64>,
+}
+
+/// An application at the backend, or some of its Jobs.
+#[derive(Clone, Debug, Default)]
+pub struct Resident {
+    /// Which of its sites this one is.
+    pub slot: SlotNumber,
     /// The places that it may use, unless it may use all.
     pub allowed: Option<Vec<String>>,
     /// The place of its first run, if that is not this one.
     pub first: Option<String>,
     /// Whether it came by a failover.
     pub failover: bool,
+    /// Whether it is assigned here no more. The pods that it has left are no move back.
+    pub has_left: bool,
     /// For how many milliseconds it has waited for a better hour.
     pub waited: u64,
+    /// See [`Run::of_jobs`].
+    pub of_jobs: bool,
 }
 
 /// Records that have to be stored. A later one replaces an earlier one with the same start.
@@ -45,67 +75,80 @@ pub struct Changes {
     pub runs: Vec<Run>,
 }
 
-impl Changes {
-    /// The first millisecond from `now` in which no run of an application begins. Its Jobs have
-    /// runs of their own, and only the start tells the records apart.
-    fn free_start(&self, app: &AppKey, now: i64) -> i64 {
-        let runs = self.runs.iter();
-        let same = runs.filter(|run| run.from >= now && run.app == *app);
-        same.map(|run| run.from + 1).max().unwrap_or(now)
-    }
+/// What the pods of one account have used since the last sample.
+struct Used<'a> {
+    /// One of them.
+    pod: &'a Pod,
+    /// The sum of their sizes times their milliseconds.
+    sum: Size,
+    span: Span,
+    /// The size of those that still run. `None` if none does.
+    present: Option<Size>,
 }
 
-/// A run that lasts.
+/// A run that may go on. Its `to` is set while it has no pod.
 #[derive(Debug)]
 struct Open {
     run: Run,
     stamp: Option<u64>,
-    /// The present size, and its start. Until then, the mean size was `run.size`.
-    present: (Size, i64),
+    /// The size of its pods at the last sample.
+    present: Size,
+    /// Up to when `run.size` is the mean.
+    until: i64,
+    has_varied: bool,
+    is_saved: bool,
 }
 
 impl Open {
-    fn new(run: Run, stamp: Option<u64>) -> Self {
-        let present = (run.size, run.from);
+    fn new(run: Run, stamp: Option<u64>, until: i64) -> Self {
         Self {
+            present: run.size,
+            until: until.max(run.from),
             run,
             stamp,
-            present,
+            has_varied: false,
+            is_saved: false,
         }
     }
 
-    fn resize(&mut self, size: Size, now: i64) {
-        let (present, since) = self.present;
-        let share = (now - since).max(0) as f64 / (now - self.run.from).max(1) as f64;
-        let mix = |mean: f64, present: f64| mean + (present - mean) * share.min(1.0);
-        let mean = &mut self.run.size;
-        mean.cores = mix(mean.cores, present.cores);
-        mean.gib = mix(mean.gib, present.gib);
-        mean.gpus = mix(mean.gpus, present.gpus);
-        self.present = (size, now);
-    }
-
-    fn ended(&mut self, now: i64) -> Run {
-        self.resize(self.present.0, now);
-        Run {
-            to: Some(now.max(self.run.from)),
-            ..self.run.clone()
+    fn add(&mut self, used: &Used<'_>) {
+        let (run, before) = (&mut self.run, self.until);
+        self.until = before.max(used.span.1);
+        let is_same = |one: Size, other: Size| {
+            let differences = one.plus(other, -1.0);
+            [differences.cores, differences.gib, differences.gpus]
+                .iter()
+                .all(|one| one.abs() < 1e-6)
+        };
+        let is_steady = run.to.is_none()
+            && used
+                .present
+                .is_some_and(|present| is_same(present, run.size))
+            && (self.until == before
+                || is_same(used.sum.times(1.0 / (self.until - before) as f64), run.size));
+        self.present = used.present.unwrap_or_default();
+        if !is_steady {
+            let sum = used.sum.plus(run.size, (before - run.from) as f64);
+            run.size = sum.times(1.0 / (self.until - run.from).max(1) as f64);
+            run.to = used.present.is_none().then_some(self.until);
+            (self.has_varied, self.is_saved) = (true, false);
         }
     }
 
-    /// Ends the run and begins the next one. Returns both.
-    fn renew(&mut self, now: i64, allowed: Option<Vec<String>>) -> [Run; 2] {
-        let ended = self.ended(now);
+    /// Ends the run, and begins the next one. Returns the one that has ended.
+    fn renew(&mut self) -> Run {
         let next = Run {
-            from: now,
-            size: self.present.0,
-            allowed,
+            from: self.until,
+            size: self.present,
             continues: true,
             failover: false,
             ..self.run.clone()
         };
-        *self = Self::new(next.clone(), self.stamp);
-        [ended, next]
+        let ended = std::mem::replace(self, Self::new(next, self.stamp, self.until));
+        Run {
+            to: Some(ended.until),
+            ..ended.run
+        }
     }
 }
 
@@ -113,8 +156,16 @@ impl Open {
 #[derive(Debug)]
 pub struct Book {
     day: Day,
-    /// The time of the last sample, unless a gap has followed it.
+    /// The time of the last sample, also of an earlier process.
     sampled: Option<i64>,
+    /// Whether this process has taken it.
+    is_sampling: bool,
+    /// Whether the backend has been silent since.
+    was_silent: bool,
+    /// Earlier times of pods are accounted already, or never.
+    floor: i64,
+    /// Up to when each pod of the last sample is accounted.
+    counted: BTreeMap<u64, i64>,
     /// The hour of the last sample, and for how many milliseconds each metric had a value in it.
     measured: (i64, BTreeMap<String, i64>),
     open: BTreeMap<AppUid, Open>,
@@ -123,7 +174,7 @@ pub struct Book {
 }
 
 impl Book {
-    /// Opens the book of a place, with its stored day and the stored runs that have not ended.
+    /// Opens the book of a place, with its last stored day and the stored runs that have not ended.
     pub fn new(place: &str, hour: Hour, watts: Watts, day: Option<Day>, open: Vec<Run>) -> Self {
         let empty = Day {
             place: place.to_owned(),
@@ -131,6 +182,7 @@ impl Book {
             hour,
             watts,
             spans: Vec::new(),
+            outages: Vec::new(),
             metrics: BTreeMap::new(),
         };
         let day = day.filter(|day| day.hour == hour);
@@ -142,100 +194,162 @@ impl Book {
         let parts = parts.filter(|(number, _)| *number == last);
         let millis: i64 = parts.map(|(_, (from, to))| to - from).sum();
         let weights = day.metrics.keys().map(|name| (name.clone(), millis));
+        let sampled = day.spans.last().map(|(_, to)| *to);
         let mut book = Self {
             measured: (last, weights.collect()),
             day,
-            sampled: None,
+            sampled,
+            is_sampling: false,
+            was_silent: false,
+            floor: sampled.unwrap_or(0),
+            counted: BTreeMap::new(),
             open: BTreeMap::new(),
             changes: Changes::default(),
             has_day_changed: false,
         };
         for run in open {
-            let from = run.from;
+            let (uid, to) = (run.uid, Some(run.from));
+            let open = Open {
+                is_saved: true,
+                ..Open::new(run, None, book.floor)
+            };
             // The write that ended the earlier run was lost.
-            if let Some(mut earlier) = book.open.insert(run.uid, Open::new(run, None)) {
-                book.changes.runs.push(earlier.ended(from));
-            }
+            let earlier = book.open.insert(uid, open);
+            (book.changes.runs).extend(earlier.map(|earlier| Run { to, ..earlier.run }));
         }
         book
     }
 
     /// Notes that the backend does not answer. The time until the next sample is a gap.
-    pub fn skip(&mut self) {
-        self.sampled = None;
+    pub const fn skip(&mut self) {
+        self.was_silent = true;
     }
 
-    /// Takes a sample: the site's metrics, and the applications that run. `describe` is called only
-    /// for applications that are new, or whose stamp has changed.
+    /// Takes a sample: the site's metrics, the pods that run, and those that have just ended.
+    /// `describe` gets a pod of each account that is new, or whose stamp has changed.
     pub fn sample(
         &mut self,
         now: i64,
         metrics: &BTreeMap<String, f64>,
-        stamps: &BTreeMap<AppUid, u64>,
-        mut describe: impl FnMut(&AppUid) -> Option<Resident>,
+        pods: &[Pod],
+        mut describe: impl FnMut(&Pod) -> (AppKey, Resident),
     ) {
         let hour = self.day.hour;
-        let before = self.sampled.replace(now);
-        if let Some(before) = before.filter(|before| now - before <= PAUSE_MAX) {
+        let is_known = |before: &i64| now - before <= OUTAGE_MAX && !self.was_silent;
+        if let Some(before) = self.sampled.filter(is_known) {
+            let is_outage = !self.is_sampling || now - before > PAUSE_MAX;
             for (number, part) in hour.split((before, now)) {
                 self.measure(number, part, metrics);
+                let has_room = self.day.outages.len() < SPANS_MAX;
+                if is_outage && (has_room || self.day.outages.iter().any(|one| one.1 == part.0)) {
+                    self.day.outages = merged([&self.day.outages[..], &[part]].concat());
+                }
             }
+        } else {
+            // The report leaves the gap out, so it must not change the means.
+            self.floor = now;
+            for open in self.open.values_mut().filter(|open| open.run.to.is_none()) {
+                open.until = now;
+            }
+        }
+        (self.sampled, self.is_sampling, self.was_silent) = (Some(now), true, false);
+        let all = self.count(now, pods);
+        for (uid, used) in &all {
+            self.take(*uid, used, &mut describe);
         }
         let runs = &mut self.changes.runs;
         self.open.retain(|uid, open| {
-            let stays = stamps.contains_key(uid);
-            runs.extend((!stays).then(|| open.ended(now)));
-            stays
+            if open.run.to.is_none() && !all.contains_key(uid) {
+                (open.run.to, open.is_saved) = (Some(open.until), false);
+            }
+            // Pods may come and go all the time. That makes one run an hour at most.
+            let is_old = now - open.run.from >= hour.millis();
+            let is_over = open
+                .run
+                .to
+                .is_some_and(|to| is_old || now - to > hour.saved_every());
+            if is_over && !open.is_saved {
+                runs.push(open.run.clone());
+            } else if !is_over && is_old && open.has_varied {
+                runs.push(open.renew());
+            }
+            !is_over
         });
-        for (uid, stamp) in stamps {
-            let open = self.open.get(uid);
-            if open.is_none_or(|open| open.stamp != Some(*stamp))
-                && let Some(resident) = describe(uid)
-            {
-                self.take(now, *uid, *stamp, resident);
-            }
-        }
-        // An autoscaler may change the size all the time. That makes one run an hour at most.
-        for open in self.open.values_mut() {
-            if open.present.1 != open.run.from && now - open.run.from >= hour.millis() {
-                let allowed = open.run.allowed.clone();
-                let free = self.changes.free_start(&open.run.app, now);
-                self.changes.runs.extend(open.renew(free, allowed));
-            }
-        }
     }
 
-    fn take(&mut self, now: i64, uid: AppUid, stamp: u64, resident: Resident) {
-        let free = self.changes.free_start(&resident.app, now);
-        if let Some(open) = self.open.get_mut(&uid) {
-            open.stamp = Some(stamp);
-            if open.present.0 != resident.size {
-                open.resize(resident.size, now);
+    /// Adds up the times of the pods that are not accounted yet.
+    fn count<'a>(&mut self, now: i64, pods: &'a [Pod]) -> BTreeMap<AppUid, Used<'a>> {
+        let (before, mut all) = (std::mem::take(&mut self.counted), BTreeMap::new());
+        for pod in pods {
+            let from = before.get(&pod.id).unwrap_or(&pod.from);
+            let (from, to) = (
+                self.floor.max(*from).min(now),
+                pod.to.unwrap_or(now).min(now),
+            );
+            self.counted.insert(pod.id, to.max(from));
+            if pod.to.is_some() && to <= from {
+                continue;
             }
-            // The copy that remains of several gets slot 0.
-            if (&open.run.allowed, open.run.slot) != (&resident.allowed, resident.slot) {
-                let [ended, _] = open.renew(free, resident.allowed);
-                open.run.slot = resident.slot;
-                self.changes.runs.extend([ended, open.run.clone()]);
+            let used = all.entry(pod.account).or_insert(Used {
+                pod,
+                sum: Size::default(),
+                span: (from, to),
+                present: None,
+            });
+            used.sum = used.sum.plus(pod.size, (to - from) as f64);
+            used.span = (used.span.0.min(from), used.span.1.max(to));
+            if pod.to.is_none() {
+                used.present = Some(used.present.unwrap_or_default().plus(pod.size, 1.0));
             }
-            return;
         }
+        all
+    }
+
+    fn take(
+        &mut self,
+        uid: AppUid,
+        used: &Used<'_>,
+        describe: &mut impl FnMut(&Pod) -> (AppKey, Resident),
+    ) {
+        let (stamp, runs) = (used.pod.stamp, &mut self.changes.runs);
+        if let Some(open) = self.open.get_mut(&uid) {
+            let is_same = stamp.is_none() || stamp == open.stamp;
+            // An application without pods may have been at another site meanwhile.
+            if is_same || open.run.to.is_none() {
+                open.add(used);
+                if !is_same && open.run.to.is_none() {
+                    let (_, resident) = describe(used.pod);
+                    open.stamp = stamp;
+                    // The copy that remains of several gets slot 0.
+                    let new = (resident.allowed, resident.slot);
+                    if !resident.has_left && (&open.run.allowed, open.run.slot) != (&new.0, new.1) {
+                        runs.push(open.renew());
+                        (open.run.allowed, open.run.slot) = new;
+                    }
+                }
+                return;
+            }
+            runs.push(open.run.clone());
+        }
+        let (app, resident) = describe(used.pod);
         let run = Run {
             uid,
-            app: resident.app,
+            app,
             slot: resident.slot,
             place: self.day.place.clone(),
-            from: free,
+            from: used.span.0,
             to: None,
-            size: resident.size,
+            size: used.present.unwrap_or_default(),
             allowed: resident.allowed,
             first: resident.first.unwrap_or_else(|| self.day.place.clone()),
-            continues: false,
+            continues: resident.has_left,
             failover: resident.failover,
             waited: resident.waited,
+            of_jobs: resident.of_jobs,
         };
-        self.changes.runs.push(run.clone());
-        self.open.insert(uid, Open::new(run, Some(stamp)));
+        let mut open = Open::new(run, stamp, used.span.0);
+        open.add(used);
+        self.open.insert(uid, open);
     }
 
     /// Accounts a part of the hour with this number.
@@ -245,6 +359,7 @@ impl Book {
             self.save_day();
             self.day.start = start;
             self.day.spans.clear();
+            self.day.outages.clear();
             self.day.metrics.clear();
         }
         let has_room = self.day.spans.len() < SPANS_MAX;
@@ -291,6 +406,10 @@ impl Book {
     /// The records that have changed since the last call.
     pub fn take_changes(&mut self) -> Changes {
         self.save_day();
+        for open in self.open.values_mut().filter(|open| !open.is_saved) {
+            self.changes.runs.push(open.run.clone());
+            open.is_saved = true;
+        }
         std::mem::take(&mut self.changes)
     }
 }

@@ -29,6 +29,13 @@ const COUNTS: &[Named<Figures, f64>] = &[
     ("moves", |it| it.moves as f64),
 ];
 
+/// The last columns.
+const USAGE: &[Named<Figures, f64>] = &[
+    ("core_hours", |it| it.core_hours),
+    ("gib_hours", |it| it.gib_hours),
+    ("gpu_hours", |it| it.gpu_hours),
+];
+
 /// Quotes a text where needed. Spreadsheets run a cell that begins like a formula, so such a text
 /// gets an apostrophe before it.
 fn text(text: &str) -> String {
@@ -87,6 +94,9 @@ impl Report {
             let value = |group: &Group| number(quantity(&group.figures.without_waiting));
             column(&format!("without_waiting_{name}"), &value);
         }
+        for (heading, count) in USAGE {
+            column(heading, &|group| number(Some(count(&group.figures))));
+        }
         lines.iter().map(|line| line.join(",") + "\r\n").collect()
     }
 }
@@ -103,7 +113,7 @@ mod tests {
         let group = json!({"name": "default/shop", "actual": amounts(1),
             "baselines": {"average": amounts(4), "first": amounts(7), "best": amounts(10)},
             "hours": 13, "hoursWithoutData": 14, "hoursWithoutCarbon": 15, "hoursWithoutPrice": 16,
-            "moves": 17, "withoutWaiting": amounts(18)});
+            "moves": 17, "withoutWaiting": amounts(18), "coreHours": 21, "gibHours": 22, "gpuHours": 23});
         let report = json!({"since": "2026-03-01T00:00:00Z", "until": "2026-03-02T00:00:00Z",
             "hourSeconds": 3600, "by": "app", "total": group, "groups": [group], "series": [],
             "moves": [], "failures": [], "stays": [], "waitsFor": []});
@@ -133,6 +143,9 @@ mod tests {
             ("without_waiting_energy_kwh", "18"),
             ("without_waiting_carbon_grams", "19"),
             ("without_waiting_cost", "20"),
+            ("core_hours", "21"),
+            ("gib_hours", "22"),
+            ("gpu_hours", "23"),
         ];
         let (headings, values): (Vec<_>, Vec<_>) = columns.into_iter().unzip();
         let (headings, values) = (headings.join(","), values.join(","));

@@ -203,8 +203,10 @@ impl History {
     pub(crate) fn failures(&self, selects: impl Fn(&str) -> bool) -> Vec<Failure> {
         let mut failures = Vec::new();
         for (name, place) in self.places.iter().filter(|(name, _)| selects(name)) {
-            let between = place.spans.windows(2);
-            let ended = between.map(|pair| (pair[0].1, Some(pair[1].0)));
+            let between = place.spans.windows(2).map(|pair| (pair[0].1, pair[1].0));
+            let outages = place.days.iter().flat_map(|day| day.outages.clone());
+            let ended = merged(between.chain(outages).collect()).into_iter();
+            let ended = ended.map(|(from, to)| (from, Some(to)));
             let is_silent = !place.is_current && self.present.contains(name);
             let last = place.spans.last().filter(|_| is_silent);
             let all = ended.chain(last.map(|(_, to)| (*to, None)));
@@ -219,6 +221,14 @@ impl History {
         }
         failures.sort_by_key(|failure| failure.from);
         failures
+    }
+
+    /// Whether a site exists, or has a history.
+    pub fn has_site(&self, site: &str) -> bool {
+        self.places
+            .keys()
+            .chain(&self.present)
+            .any(|place| site_of(place) == site)
     }
 
     /// The hourly values of a place. `None` if it neither exists nor has a history.

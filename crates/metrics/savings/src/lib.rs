@@ -15,7 +15,7 @@ mod report;
 pub mod simulation;
 mod tally;
 
-pub use book::{Book, Changes, Resident};
+pub use book::{Book, Changes, Pod, Resident};
 pub use history::{Failure, History, Period, SiteHistory};
 pub use power::{Size, Watts};
 pub use records::{Day, HOURS_KEPT, Hour, Run, site_of};

@@ -20,6 +20,29 @@ pub struct Size {
 }
 
 impl Size {
+    /// The size of one pod.
+    pub fn of_pod(requests: &Resources, devices: &[(impl AsRef<str>, u64)]) -> Self {
+        let gpus = devices.iter().filter(|(name, _)| is_gpu(name.as_ref()));
+        Self {
+            gpus: gpus.fold(0.0, |all, (_, count)| all + *count as f64),
+            ..Self::of(requests, &[])
+        }
+    }
+
+    /// This size, and another one times a factor.
+    #[must_use]
+    pub fn plus(self, other: Self, factor: f64) -> Self {
+        Self {
+            cores: self.cores + other.cores * factor,
+            gib: self.gib + other.gib * factor,
+            gpus: self.gpus + other.gpus * factor,
+        }
+    }
+
+    pub(crate) fn times(self, factor: f64) -> Self {
+        Self::default().plus(self, factor)
+    }
+
     /// The size of an application that needs `needs`. Its GPUs are counted in its manifests.
     pub fn of(needs: &Resources, manifests: &[Value]) -> Self {
         Self {
@@ -33,13 +56,17 @@ impl Size {
     }
 }
 
+fn is_gpu(resource: &str) -> bool {
+    resource.ends_with("/gpu")
+}
+
 fn gpus_of(manifest: &Value) -> f64 {
     let Ok(Some(pods)) = pods_of(manifest) else {
         return 0.0;
     };
     let requests = Requests::of(&pods.template["spec"], &Value::Null);
     let gpus = requests.amounts.iter();
-    let gpus = gpus.filter(|(name, _)| name.ends_with("/gpu"));
+    let gpus = gpus.filter(|(name, _)| is_gpu(name));
     gpus.map(|(_, count)| *count as f64).sum::<f64>() * pods.count as f64
 }
 

@@ -105,6 +105,9 @@ pub struct Day {
     pub watts: Watts,
     /// The times that were accounted: the node ran, and the backend answered.
     pub spans: Vec<(i64, i64)>,
+    /// The parts of `spans` in which the node was down. It has accounted them afterwards.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub outages: Vec<(i64, i64)>,
     /// The mean of each metric in each hour.
     pub metrics: BTreeMap<String, Vec<Option<f64>>>,
 }
@@ -134,7 +137,7 @@ pub struct Run {
     /// The end. Absent while it lasts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<i64>,
-    /// The mean of the application's requests.
+    /// The mean of the requests of its scheduled pods.
     pub size: Size,
     /// The places that the application may use. Absent if it may use all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -150,6 +153,9 @@ pub struct Run {
     /// For how many milliseconds a Job has waited for a better hour.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub waited: u64,
+    /// Whether it stands for Jobs that are accounted apart from the rest of the application.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub of_jobs: bool,
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::history::{Failure, History, within};
 use crate::pieces::{Piece, Pieces, moves};
+use crate::power::Size;
 use crate::rates::{Averages, Hourly, PlaceRates, QUANTITIES, Rates, admits};
 use crate::records::{Run, site_of};
 use crate::tally::{Figures, Tally};
@@ -40,6 +41,8 @@ pub struct Question<'a> {
     pub site: Option<&'a str>,
     /// Whether to list where the applications ran.
     pub lists_stays: bool,
+    /// The CPU and memory that each place offers, as far as that is known.
+    pub capacities: &'a [(String, Size)],
 }
 
 /// An application, a namespace or a site.
@@ -117,6 +120,9 @@ pub struct Report {
     /// The sites whose nodes are too old for accounting. No site stores records while there are
     /// any.
     pub waits_for: Vec<String>,
+    /// The best single sites that could not have held all that the baseline puts there.
+    #[serde(default)]
+    pub too_small: Vec<String>,
 }
 
 /// The rates with which a piece is compared.
@@ -125,6 +131,9 @@ struct Elsewhere<'a> {
     first: Option<&'a PlaceRates>,
     best: [Option<&'a PlaceRates>; QUANTITIES],
 }
+
+/// A time at which a size comes (1) or goes (-1).
+type Change = (i64, i8, Size);
 
 struct Sums<'a> {
     history: &'a History,
@@ -135,6 +144,8 @@ struct Sums<'a> {
     series: Vec<Tally>,
     moves: Vec<Move>,
     stays: Vec<Stay>,
+    /// By quantity and best place.
+    at_best: BTreeMap<(usize, &'a str), Vec<Change>>,
 }
 
 impl<'a> Sums<'a> {
@@ -201,23 +212,24 @@ impl<'a> Sums<'a> {
                 unknown: amounts.map(|amount| amount.map_or(hours, |_| 0.0)),
                 amounts,
                 hours,
+                usage: piece.run.size.times(share),
                 ..Tally::default()
             }
         });
     }
 
     /// The place with the least of a quantity, among those that were allowed all the time.
-    fn best(&self, pieces: &[Piece<'_>], of: usize) -> Option<&'a PlaceRates> {
+    fn best(&self, pieces: &[Piece<'_>], of: usize) -> Option<&'a str> {
         let places = self.rates.places.iter().filter(|(name, _)| {
             let mut runs = pieces.iter().map(|piece| piece.run);
             runs.all(|run| admits(run.allowed.as_deref(), name))
         });
-        let sums = places.map(|(_, place)| {
+        let sums = places.map(|(name, place)| {
             let over =
                 |piece: &Piece<'_>| place.over(self.history, piece.span, &piece.run.size, of);
             let parts = pieces.iter().map(over);
             let (amount, hours) = parts.fold((0.0, 0.0), |all, one| (all.0 + one.0, all.1 + one.1));
-            (place, amount / hours, hours)
+            (*name, amount / hours, hours)
         });
         let sums: Vec<_> = sums.collect();
         let most = sums.iter().map(|(.., hours)| *hours).fold(0.0, f64::max);
@@ -232,8 +244,17 @@ impl<'a> Sums<'a> {
         let pieces = Pieces::of(self.history, runs);
         let first = runs.first().map(|run| run.first.as_str());
         let first = first.and_then(|first| self.rates.places.get(first));
-        let best = std::array::from_fn(|of| self.best(&pieces.single, of));
+        let names: [_; QUANTITIES] = std::array::from_fn(|of| self.best(&pieces.single, of));
+        let best = names.map(|name| self.rates.places.get(name?));
         for piece in &pieces.single {
+            let (size, (from, to)) = (piece.run.size, piece.span);
+            // The first quantity, energy, is not what sites are chosen for.
+            for (of, name) in names.into_iter().enumerate().skip(1) {
+                let changes = name.map(|name| self.at_best.entry((of, name)).or_default());
+                changes
+                    .into_iter()
+                    .for_each(|all| all.extend([(from, 1, size), (to, -1, size)]));
+            }
             let average = self.rates.average(&piece.run.allowed, &mut self.averages);
             let elsewhere = Elsewhere {
                 average: &average,
@@ -252,9 +273,30 @@ impl<'a> Sums<'a> {
             });
         }
         self.add_moves(runs);
-        if self.question.lists_stays {
+        // Plain Jobs run at many sites, which says nothing about their namespace.
+        if self.question.lists_stays && !runs.iter().any(|run| run.of_jobs && run.app.is_plain()) {
             self.add_stays(runs);
         }
+    }
+
+    /// The best places at which the baseline exceeds the capacity at some time.
+    fn too_small(&mut self) -> Vec<String> {
+        let mut names = BTreeSet::new();
+        for ((_, name), changes) in &mut self.at_best {
+            let mut known = self.question.capacities.iter();
+            let Some((_, capacity)) = known.find(|(place, _)| place == name) else {
+                continue;
+            };
+            changes.sort_by_key(|(time, sign, _)| (*time, *sign));
+            let mut sum = Size::default();
+            for (_, sign, size) in changes {
+                sum = sum.plus(*size, f64::from(*sign));
+                if sum.cores > capacity.cores + 1e-6 || sum.gib > capacity.gib + 1e-6 {
+                    names.insert(*name);
+                }
+            }
+        }
+        names.into_iter().map(str::to_owned).collect()
     }
 
     fn add_moves(&mut self, runs: &[Run]) {
@@ -331,6 +373,7 @@ impl Report {
             series: vec![Tally::default(); times.len()],
             moves: Vec::new(),
             stays: Vec::new(),
+            at_best: BTreeMap::new(),
         };
         runs.sort_by_key(|run| (run.uid, run.slot, run.from));
         for runs in runs.chunk_by(|one, other| (one.uid, one.slot) == (other.uid, other.slot)) {
@@ -342,7 +385,7 @@ impl Report {
         let accounted = spans.flat_map(|span| history.hours(span).map(|(at, _)| at));
         let accounted: BTreeSet<usize> = accounted.collect();
         let failures = history.failures(|place| sums.selects(place));
-        let mut total = Tally::default();
+        let (too_small, mut total) = (sums.too_small(), Tally::default());
         sums.groups.values().for_each(|tally| total.add(tally));
         let groups = sums.groups.into_iter().map(|(name, tally)| Group {
             name,
@@ -367,6 +410,7 @@ impl Report {
             failures: newest(failures, |one| one.from),
             stays: newest(sums.stays, |one| one.from),
             waits_for: Vec::new(),
+            too_small,
         }
     }
 }

@@ -3,6 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::power::Size;
 use crate::rates::QUANTITIES;
 
 /// Estimates. A value is `None` if there is no data for it.
@@ -49,6 +50,15 @@ pub struct Figures {
     pub hours_without_price: f64,
     /// The number of moves.
     pub moves: usize,
+    /// The requested cores of the scheduled pods, times their hours.
+    #[serde(default)]
+    pub core_hours: f64,
+    /// The same for GiB of memory.
+    #[serde(default)]
+    pub gib_hours: f64,
+    /// The same for GPUs.
+    #[serde(default)]
+    pub gpu_hours: f64,
 }
 
 /// The actual amount of one quantity, its three baselines, and the amount without waiting.
@@ -62,6 +72,8 @@ pub(crate) struct Tally {
     pub(crate) hours: f64,
     pub(crate) missing: f64,
     pub(crate) moves: usize,
+    /// Requests times hours.
+    pub(crate) usage: Size,
 }
 
 impl Tally {
@@ -76,6 +88,7 @@ impl Tally {
         self.hours += other.hours;
         self.missing += other.missing;
         self.moves += other.moves;
+        self.usage = self.usage.plus(other.usage, 1.0);
     }
 
     /// `is_accounted` says whether any site accounted in this time. Only then is it known that no
@@ -107,6 +120,9 @@ impl Tally {
             hours_without_carbon: self.unknown[1],
             hours_without_price: self.unknown[2],
             moves: self.moves,
+            core_hours: self.usage.cores,
+            gib_hours: self.usage.gib,
+            gpu_hours: self.usage.gpus,
         }
     }
 }

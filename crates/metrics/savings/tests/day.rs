@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 
 use krake_model::{AppKey, AppUid, Timestamp};
 use krake_savings::{
-    Amounts, Book, By, Day, History, Hour, Period, Question, Report, Resident, Run, Size, Watts,
+    Amounts, Book, By, Day, History, Hour, Period, Pod, Question, Report, Resident, Run, Size,
+    Watts,
 };
 
 const HOUR: i64 = 3_600_000;
@@ -57,9 +58,8 @@ struct Stored {
 impl Stored {
     /// A node that starts continues from the stored records.
     fn open(&self, site: &str, core: f64, now: i64) -> Book {
-        let day = self
-            .days
-            .get(&(site.to_owned(), Hour::default().day_of(now)));
+        let days = self.days.range(..=(site.to_owned(), now));
+        let day = days.map(|(_, day)| day).rfind(|day| day.place == site);
         let open = self.runs.values();
         let open = open.filter(|run| run.place == site && run.to.is_none());
         let watts = Watts {
@@ -88,6 +88,14 @@ impl Stored {
             by,
             site: None,
             lists_stays: true,
+            capacities: &[(
+                "SE-SE3".to_owned(),
+                Size {
+                    cores: 3.0,
+                    gib: 99.0,
+                    gpus: 0.0,
+                },
+            )],
         };
         Report::new(&history, self.runs.values().cloned().collect(), question)
     }
@@ -109,25 +117,41 @@ fn play(script: &Script) -> Stored {
             let metrics = [("carbon", carbon), ("price", price), ("pue", pue)];
             let mut metrics = BTreeMap::from(metrics.map(|(name, value)| (name.to_owned(), value)));
             metrics.retain(|name, _| name != "carbon" || !(script.lacks_carbon)(site, second));
-            let cores = (script.cores)(site, second);
-            let stamps = cores.map(|cores| (uid, cores.to_bits()));
-            book.sample(now, &metrics, &stamps.into_iter().collect(), |_| {
-                let allowed = script
-                    .allowed
-                    .map(|all| all.iter().map(ToString::to_string));
-                Some(Resident {
-                    waited: 0,
-                    slot: 0,
-                    app: AppKey::new("default", "shop"),
+            // A new pod replaces the old one whenever the size changes.
+            let mut pods = Vec::<Pod>::new();
+            for at in (second - 15).max(0)..=second {
+                let (cores, time) = ((script.cores)(site, at), START + at * 1000);
+                let last = pods.last_mut().filter(|pod| pod.to.is_none());
+                if last.as_ref().map(|pod| pod.size.cores) == cores {
+                    continue;
+                }
+                last.into_iter().for_each(|pod| pod.to = Some(time));
+                pods.extend(cores.map(|cores| Pod {
+                    id: ((second << 20) + at).unsigned_abs(),
+                    account: uid,
+                    stamp: Some(0),
                     size: Size {
-                        cores: cores?,
+                        cores,
                         gib: 4.0,
                         gpus: 0.0,
                     },
+                    from: if (script.is_down)(site, at) {
+                        START
+                    } else {
+                        time
+                    },
+                    to: None,
+                }));
+            }
+            book.sample(now, &metrics, &pods, |_| {
+                let allowed = script
+                    .allowed
+                    .map(|all| all.iter().map(ToString::to_string));
+                let resident = Resident {
                     allowed: allowed.map(Iterator::collect),
-                    first: None,
-                    failover: false,
-                })
+                    ..Resident::default()
+                };
+                (AppKey::new("default", "shop"), resident)
             });
             if second % 300 == 0 {
                 let changes = book.take_changes();
@@ -252,6 +276,37 @@ fn hours_in_which_a_node_was_down_have_no_data() {
     let known =
         |site: &str, second| (STEADY.cores)(site, second).filter(|_| !is_down(site, second));
     agrees(report.total.actual, calculate(known));
+}
+
+#[test]
+fn a_short_outage_of_a_node_is_accounted_afterwards_and_stays_a_failure() {
+    let is_down = |site: &str, second| site == "DE" && (3700..5400).contains(&second);
+    let report = play(&Script { is_down, ..STEADY }).report(By::App);
+    assert_eq!(
+        (report.total.hours_without_data, report.failures.len()),
+        (0.0, 1)
+    );
+    agrees(report.total.actual, calculate(STEADY.cores));
+}
+
+#[test]
+fn thousands_of_short_jobs_are_counted_by_the_second_in_few_records() {
+    let cores = |site: &str, second: i64| (site == "DE" && second % 11 < 3).then_some(4.0);
+    let stored = play(&Script { cores, ..STEADY });
+    let report = stored.report(By::App);
+    agrees(report.total.actual, calculate(cores));
+    assert!((report.total.core_hours / (24.0 * 4.0 * 3.0 / 11.0) - 1.0).abs() < 0.01);
+    assert!(stored.runs.len() <= 25, "{} runs", stored.runs.len());
+}
+
+#[test]
+fn the_report_names_a_best_site_that_could_not_have_held_everything() {
+    assert_eq!(play(&STEADY).report(By::App).too_small, [""; 0]);
+    let cores = |site: &str, _| (site == "DE").then_some(4.0);
+    assert_eq!(
+        play(&Script { cores, ..STEADY }).report(By::App).too_small,
+        ["SE-SE3"]
+    );
 }
 
 #[test]

@@ -52,10 +52,14 @@ pub(super) fn choose(problem: &Problem, judged: &[Judged<'_>]) -> Choice {
         };
     };
     let Some(current) = &problem.current else {
+        let mut reason = explain(problem, judged, best_of(problem, judged));
+        if let Some(bonus) = best.candidate.demand {
+            reason += &format!("; it wants more power drawn, which adds {bonus} to its score");
+        }
         return Choice {
             outcome: Outcome::Placed,
             chosen: Some(best.site.target.clone()),
-            reason: explain(problem, judged, best_of(problem, judged)),
+            reason,
             better_since: None,
         };
     };

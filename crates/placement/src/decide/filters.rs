@@ -50,6 +50,10 @@ pub(crate) fn filter(
         });
     } else if site.draining {
         reject(Filter::Cordoned, &|| "it is being drained".to_owned());
+    } else if site.sheds && is_current && problem.loses_nothing() {
+        reject(Filter::Cordoned, &|| {
+            "it is above its power limit".to_owned()
+        });
     } else if site.cordoned && !is_current {
         reject(Filter::Cordoned, &|| {
             "its operator takes no new apps".to_owned()

@@ -73,6 +73,8 @@ pub struct SiteState {
     /// The operator is emptying the site for a while. Applications move away, except those that
     /// would lose their data and those that have completed.
     pub draining: bool,
+    /// The site is above its power limit, and has asked this application to leave.
+    pub sheds: bool,
     /// The namespaces that may call the site home. `None` if all may.
     pub home_for: Option<Arc<BTreeSet<String>>>,
     /// The site counts as lost for this application.
@@ -110,6 +112,7 @@ impl SiteState {
             read_only: false,
             leaving: false,
             draining: false,
+            sheds: false,
             home_for: None,
             lost: false,
             report_age: None,
@@ -213,6 +216,11 @@ pub struct Restrictions {
 }
 
 impl Problem {
+    /// Whether the application has neither data nor a Job that a move would end.
+    pub(crate) fn loses_nothing(&self) -> bool {
+        !self.needs.has_data && !self.has_pending_job() && self.activity != Activity::RunsJobs
+    }
+
     /// Whether a Job keeps the application from moving to a better site, where it would start over.
     pub(crate) fn has_pending_job(&self) -> bool {
         self.needs.once || !self.jobs_done && self.needs.kinds.contains(JOB)

@@ -15,7 +15,7 @@ use krake_spec::constraint::Constraint;
 use krake_spec::definitions::LOAD;
 
 use super::preference::{self, rank};
-use super::{Problem, SiteState, filter, gains};
+use super::{Problem, SiteState, demand, filter, gains};
 use crate::price::{cost, weight};
 
 pub(crate) struct Judged<'a> {
@@ -181,6 +181,7 @@ fn judge<'a>(problem: &Problem, site: &'a SiteState) -> Judged<'a> {
         0.0
     };
     let suitable = rejections.is_empty();
+    let demand = demand::bonus(problem, site).filter(|_| suitable);
     let is_full = |rejection: &Rejection| rejection.filter == Filter::Capacity;
     let needs = &problem.needs.resources;
     let price = || Some(cost(&site.prices, needs, REACH - 1)? / weight(needs));
@@ -193,8 +194,9 @@ fn judge<'a>(problem: &Problem, site: &'a SiteState) -> Judged<'a> {
         } else {
             Verdict::Filtered
         },
-        score: suitable.then_some(mean + stickiness),
+        score: suitable.then_some(mean + stickiness + demand.unwrap_or(0.0)),
         stickiness,
+        demand,
         home: preference::home(problem, site),
         wishes: (site.wishes.iter().filter(|wish| !wish.is_strict))
             .map(|wish| wish.message.clone())

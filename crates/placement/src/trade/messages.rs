@@ -23,6 +23,10 @@ pub struct Terms {
     pub vacancy: Option<Vacancy>,
     /// In a swap, the application whose place is asked for.
     pub after: Option<AppUid>,
+    /// The application comes only for the site's demand for power. It has a request of its own,
+    /// because released nodes read these terms.
+    #[serde(skip)]
+    pub is_for_demand: bool,
 }
 
 impl Terms {

@@ -164,6 +164,7 @@ impl Search {
             budget: place.budget,
             reach: place.reach,
             is_agreed: false,
+            is_for_demand: false,
             is_voluntary: self.is_voluntary,
             vacancy: origin.map(|origin| Vacancy::new(&origin.site, origin.leaver.weight)),
             after: after.map(|origin| origin.leaver.uid),

@@ -765,6 +765,7 @@ mod tests {
             pods: 3,
         };
         let candidate = Candidate {
+            demand: None,
             warnings: Vec::new(),
             target: target(),
             verdict: Verdict::Filtered,

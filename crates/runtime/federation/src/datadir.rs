@@ -10,6 +10,7 @@
 //! - `admin.token`: only at the founder, with mode 0600.
 //! - `left`: when the node left its federation.
 //! - `last-backup`: when `krake-node backup` last saved the catalog of the running node.
+//! - `power-limit`: the last value of the site's power limit, in watts.
 //!
 //! The catalog, the site's ledger and `seals/` are beside them.
 
@@ -31,6 +32,7 @@ use zeroize::Zeroizing;
 /// The files of a membership. They are useless after the node has left.
 const MEMBERS_FILES: [&str; 3] = ["membership", "node.key", "catalog"];
 const LAST_BACKUP: &str = "last-backup";
+const POWER_LIMIT: &str = "power-limit";
 const MEMBERSHIP_VERSION: u8 = 1;
 const MEMBERSHIP_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Version of [`Checked`].
@@ -337,6 +339,21 @@ impl DataDir {
         file.as_file().sync_all()?;
         file.persist(path.join(LAST_BACKUP))?;
         Ok(())
+    }
+
+    /// The power limit that was noted last.
+    pub fn power_limit(&self) -> Option<f64> {
+        let text = std::fs::read_to_string(self.path.join(POWER_LIMIT)).ok()?;
+        text.parse().ok().filter(|watts: &f64| watts.is_finite())
+    }
+
+    /// Notes the power limit, so that a restart does not lift it.
+    ///
+    /// # Errors
+    /// When the file cannot be written.
+    pub fn note_power_limit(&self, watts: Option<f64>) -> Result<(), DataDirError> {
+        let text = watts.map(|watts| watts.to_string());
+        self.write(POWER_LIMIT, text.unwrap_or_default().as_bytes())
     }
 
     /// Notes that the node left its federation, and moves its key, its membership and its catalog

@@ -90,6 +90,9 @@ pub enum Request {
     /// To the owner of an application, from a site's queue. [`Reply::Noted`] says whether the owner
     /// acts on it. Only from level 4.
     Call(AppKey, Call),
+    /// Like [`Request::Reserve`], for a Job that comes only for the site's demand for power. Only
+    /// sites that know this request report a demand.
+    ForDemand(Reserve),
 }
 
 /// A reply between members.
@@ -495,6 +498,7 @@ mod tests {
             budget: Some(0.5),
             reach: 1,
             is_agreed: false,
+            is_for_demand: false,
             is_voluntary: true,
             vacancy: Some(Vacancy::new(&target, 2.0)),
             after: Some(reserve.uid),

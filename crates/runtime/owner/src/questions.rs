@@ -17,6 +17,7 @@ use krake_owner::bursts::Urgency;
 use krake_owner::exchange::is_voluntary;
 use krake_owner::world::World as _;
 use krake_owner::{Ask, Memory, Room};
+use krake_placement::decide::is_for_demand;
 use krake_placement::trade::Terms;
 use krake_workload::variant::{render, without_ended};
 use tokio::time::{Instant, sleep, timeout};
@@ -43,6 +44,8 @@ pub(super) struct Question {
     request: Reserve,
     /// The applications that must not be at the site.
     apart: Vec<String>,
+    /// Whether only the site's demand for power speaks for it.
+    is_for_demand: bool,
 }
 
 /// A site's answer, or why there is none.
@@ -147,6 +150,7 @@ impl Question {
             apart: several
                 .map(|several| several.strictly_apart().to_vec())
                 .unwrap_or_default(),
+            is_for_demand: false,
         }
     }
 
@@ -163,15 +167,16 @@ impl Question {
             self.apart.clone(),
         );
         if self.target.node == inner.federation.own {
-            return Ok(inner
-                .agent
-                .capacity
-                .bid_apart(request, terms.unwrap_or_default(), apart)
-                .await);
+            let terms = Terms {
+                is_for_demand: self.is_for_demand,
+                ..terms.unwrap_or_default()
+            };
+            return Ok(inner.agent.capacity.bid_apart(request, terms, apart).await);
         }
         let request = match terms {
             _ if !apart.is_empty() => Request::BidApart(request, terms.unwrap_or_default(), apart),
             Some(terms) => Request::Bid(request, terms),
+            None if self.is_for_demand => Request::ForDemand(request),
             None => Request::Reserve(request),
         };
         ask_within(&inner.federation.network, self.target.node, &request, time).await
@@ -234,7 +239,8 @@ impl Question {
     }
 
     /// Asks for the room of a decision.
-    async fn reserve(self, record: DecisionRecord, line: Arc<Line>) -> Note {
+    async fn reserve(mut self, record: DecisionRecord, line: Arc<Line>) -> Note {
+        self.is_for_demand = is_for_demand(&record);
         let terms = is_voluntary(&record).then_some(Terms {
             is_voluntary: true,
             ..Terms::default()

@@ -14,6 +14,7 @@ mod jobs;
 mod leases;
 mod movers;
 mod outbox;
+mod power;
 mod storage;
 #[cfg(test)]
 mod tests;
@@ -46,9 +47,12 @@ use self::gateways::Gateways;
 use self::holder::Holder;
 pub use self::holder::offers::{Intent, Untaken};
 use self::jobs::Jobs;
+pub use self::jobs::RunningJob;
 use self::leases::Leases;
 use self::movers::Movers;
 use self::outbox::Outbox;
+pub use self::power::Levers;
+use self::power::Power;
 use self::storage::Storage;
 use crate::ledger::Ledger;
 
@@ -145,6 +149,7 @@ pub struct Agent {
     outbox: Arc<Outbox>,
     pub holder: Arc<Holder>,
     assignments: Arc<Assignments>,
+    pub power: Arc<Power>,
     pub capacity: Arc<Capacity>,
     pub storage: Arc<Storage>,
     pub gateways: Arc<Gateways>,
@@ -181,11 +186,13 @@ impl Agent {
         let outbox = Outbox::new(&context, local_owner);
         let holder = Holder::new(&context);
         let assignments = Assignments::new(&context, &holder);
+        let power = Power::new(&context, &outbox);
         let capacity = Capacity::new(
             &context,
             &outbox,
             &holder,
             &assignments,
+            &power,
             limit,
             limits.reservation_ttl,
             limits.reserve_after,
@@ -193,7 +200,7 @@ impl Agent {
         let storage = Storage::new(&context, &holder);
         let gateways = Gateways::new(&context, &holder);
         let leases = Leases::new(&context, &outbox);
-        let jobs = Jobs::new(&context, &outbox);
+        let jobs = Jobs::new(&context, &outbox, &power);
         let movers = Movers::new(&context, &outbox, &holder, &assignments, &storage, key);
         let copies = Copies::new(
             &context,
@@ -212,6 +219,7 @@ impl Agent {
             outbox,
             holder,
             assignments,
+            power,
             capacity,
             storage,
             gateways,
@@ -250,6 +258,7 @@ impl Agent {
         controller::start(catalog, &self.copies);
         controller::start(catalog, &self.storage);
         controller::start(catalog, &self.holder);
+        tasks.spawn("shedding", self.capacity.clone().follow_limit());
         tasks.spawn("outbox", self.outbox.clone().send_reports());
         tasks.spawn("leases", self.leases.clone().keep_leases());
     }
@@ -264,11 +273,17 @@ impl Agent {
         self.context.ledger.apps()
     }
 
+    /// The identity, generation and epoch of each application that is assigned to a backend.
+    pub fn generations_at(&self, backend: &str) -> Vec<(AppUid, i64, krake_model::Epoch)> {
+        self.context.ledger.generations_at(backend)
+    }
+
     /// What this site has refused, and what is wrong at its backends, each with what to do.
     pub async fn backend_findings(&self) -> Vec<(String, String)> {
         let site = &self.context.federation.site;
         let (mut findings, mut rights) = (self.holder.findings().await, Vec::new());
         findings.extend(self.context.federation.catalog.tasks.findings(site));
+        findings.extend(self.capacity.power_finding());
         let backends = self.context.backends.iter();
         for backend in backends.filter(|one| one.inventory.lock().is_ok()) {
             let (name, driver) = (&backend.name, &backend.driver);

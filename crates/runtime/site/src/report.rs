@@ -1,10 +1,12 @@
 //! Builds, signs and gossips the site's report, after changes and at regular intervals.
 
+mod steering;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use krake_config::Config;
+use krake_config::{Config, PowerConfig};
 use krake_metric_sources::ask::{Answers, Measured};
 use krake_metric_sources::config::MetricSource;
 use krake_metric_sources::units;
@@ -48,6 +50,8 @@ pub struct Reporter {
     /// Whether the round-trip times in reports are those of the distances between the sites. The
     /// sites of a testnet share one machine.
     plays_distances: bool,
+    /// The metrics with which the operator steers the site's power.
+    pub power: PowerConfig,
     values: Mutex<Values>,
     forecaster: Mutex<Forecaster>,
     changed: Notify,
@@ -108,6 +112,7 @@ impl Reporter {
             interval: config.limits.report_interval,
             plays_distances: config.testnet.fault_injection,
             forecaster: Mutex::new(Forecaster::new(hour)),
+            power: config.power.clone(),
             values: Mutex::new(values),
             changed: Notify::new(),
         })
@@ -302,6 +307,10 @@ impl Reporter {
             let load = 1.0 - free_cpu as f64 / total_cpu as f64;
             metrics.entry("load".to_owned()).or_insert(load);
         }
+        let power = self.agent.power.metrics();
+        if metrics.len() + power.len() <= METRICS_MAX_OF_ALL {
+            metrics.extend(power);
+        }
         SiteReport {
             node: self.federation.own,
             boot,
@@ -334,7 +343,12 @@ impl Reporter {
             return BTreeMap::new();
         }
         let mut forecaster = self.forecaster.lock();
-        forecaster.forecasts(&self.federation, values, now())
+        let mut all = forecaster.forecasts(&self.federation, values, now());
+        // The site acts only on a published schedule.
+        for (_, one) in all.iter_mut().filter(|(name, _)| self.power.names(name)) {
+            one.values.truncate(one.published.into());
+        }
+        all
     }
 
     /// How long the backends that do not answer have been silent, in milliseconds.

@@ -104,6 +104,25 @@ impl Config {
                 return Err(ConfigError::Invalid { key, problem });
             }
         }
+        let is_name = |name: &String| {
+            !name.is_empty()
+                && name
+                    .chars()
+                    .all(|c| c.is_ascii_alphanumeric() || "_-".contains(c))
+                && !name.starts_with(|c: char| c.is_ascii_digit())
+        };
+        for (key, name) in [
+            ("power.limit", &self.power.limit),
+            ("power.wanted", &self.power.wanted),
+        ] {
+            if let Some(name) = name.as_ref().filter(|name| !is_name(name)) {
+                let usual = key.replace('.', "_");
+                let problem = format!(
+                    "is `{name}`: write the name of a metric, such as {usual}, and give that its watts"
+                );
+                return Err(ConfigError::Invalid { key, problem });
+            }
+        }
         let hours = Duration::from_millis(100)..=Duration::from_secs(3600);
         match self.testnet.hour {
             Some(hour) if !hours.contains(&hour) => Err(ConfigError::Invalid {

@@ -125,6 +125,8 @@ pub struct Config {
     pub capacity: CapacityConfig,
     /// The power of a core, a GiB and a GPU, for estimates of energy.
     pub watts: krake_savings::Watts,
+    /// The metrics with which the operator steers the site's power.
+    pub power: PowerConfig,
     /// For a new federation. Only `init` reads it.
     pub federation: FederationConfig,
     /// Waits that applications may override. An application gets those of its owner's node.
@@ -324,6 +326,26 @@ pub struct CapacityConfig {
     pub memory: Option<String>,
     /// A count.
     pub pods: Option<u64>,
+}
+
+/// `[power]`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct PowerConfig {
+    /// The metric with the watts that the federation's applications may draw.
+    pub limit: Option<String>,
+    /// The metric with the watts that they should draw.
+    pub wanted: Option<String>,
+}
+
+impl PowerConfig {
+    /// Whether it names a metric. That one needs no definition.
+    pub fn names(&self, metric: &str) -> bool {
+        self.limit
+            .iter()
+            .chain(&self.wanted)
+            .any(|one| one == metric)
+    }
 }
 
 /// `[federation]`.

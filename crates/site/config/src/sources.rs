@@ -130,6 +130,14 @@ const OF_NODE: &[(&str, &str)] = &[
         "Estimated watts of one requested GPU (default: 250)",
     ),
     (
+        "power.limit",
+        "Name of the metric with the watts that applications may draw, such as power_limit",
+    ),
+    (
+        "power.wanted",
+        "Name of the metric with the watts that the site wants drawn, such as power_wanted",
+    ),
+    (
         "federation.name",
         "Name of a new federation (krake-node init)",
     ),

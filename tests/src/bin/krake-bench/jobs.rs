@@ -68,6 +68,8 @@ enum Row {
     Service,
     /// CPU and memory for 10,000 waiting Jobs.
     Waiting,
+    /// A site lowers its power limit, and another one wants power, while Jobs keep coming.
+    Power,
 }
 
 /// A new federation, and the runs of its pods.
@@ -324,6 +326,57 @@ impl Lab {
         );
     }
 
+    async fn power(&self) {
+        const WATTS: f64 = CPU_MILLIS as f64 / 200.0;
+        const GOALS: [(&str, &str, f64); 2] =
+            [("stockholm", "limit", 90.0), ("warsaw", "wanted", 110.0)];
+        let (start, pause) = (Instant::now(), self.time / 30);
+        let (set, end) = (
+            start + 2 * self.time,
+            start + 2 * self.time + Duration::from_secs(90),
+        );
+        let mut is_set = false;
+        // Thirty Jobs run at a time, so that each has a choice.
+        for at in 0.. {
+            let due = start + pause * at;
+            tokio::time::sleep_until(due.into()).await;
+            if due >= end {
+                break;
+            } else if due >= set && !std::mem::replace(&mut is_set, true) {
+                for (site, lever, watts) in GOALS {
+                    self.net
+                        .run(&["chaos", "metric", site, &format!("power_{lever}={watts}")]);
+                }
+            }
+            let mut job = job("lab", &format!("j{at:04}"), CPU_MILLIS, self.time);
+            job["metadata"]["annotations"][PREEMPTIBLE] = "true".into();
+            self.submit(&[job]).await;
+        }
+        let runs = self.runs.all();
+        for (site, lever, goal) in GOALS {
+            let watts = |span| {
+                in_use(
+                    &runs,
+                    span,
+                    |run| if run.site == site { WATTS } else { 0.0 },
+                )
+            };
+            let second = |at: u32| set + Duration::from_secs(at.into());
+            let each = Vec::from_iter((0..90).map(|at| watts((second(at), second(at + 1)))));
+            let met = each
+                .iter()
+                .position(|watts| (watts - goal).abs() <= WATTS)
+                .unwrap_or(89);
+            let (least, most) = each[met..].iter().copied().minmax().into_option().unwrap();
+            println!(
+                "| power {lever} of {goal} W, Jobs of {WATTS} W: s until it is met; over 60 s (goal: 1); W afterwards: least, mean, most | {}; {:.2}; {least:.0}, {:.0}, {most:.0} |",
+                met + 1,
+                (met + 1) as f64 / 60.0,
+                watts((second(met as u32), end)),
+            );
+        }
+    }
+
     /// Plays the CPU requests of a trace. A testnet has too few GPUs for the rest.
     async fn play(&self, pods: &[Traced], load: f64) {
         let (cpu, largest) = (
@@ -428,6 +481,7 @@ pub async fn run(options: &JobOptions) {
             Row::Large => lab.large().await,
             Row::Service => lab.service().await,
             Row::Waiting => lab.waiting().await,
+            Row::Power => lab.power().await,
         }
     }
     if let Some(pods) = trace {

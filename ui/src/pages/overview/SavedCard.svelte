@@ -2,7 +2,7 @@
 <script lang="ts">
   import ReportChart from '../../charts/ReportChart.svelte';
   import { remote } from '../../lib/remote.svelte';
-  import { BASELINES, CARBON, COST, compared, type Baseline } from '../../lib/report';
+  import { BASELINES, CARBON, COST, compared, outOfReach, type Baseline } from '../../lib/report';
   import { links } from '../../lib/route.svelte';
   import type { Report } from '../../lib/types';
   import Card from '../../parts/Card.svelte';
@@ -26,12 +26,13 @@
             <Column heading="Against the" class="small" {row}>{BASELINES[row]}</Column>
             {#each [CARBON, COST] as { key, name } (key)}
               <Column heading={name} class="number" {row}>
-                {const { text, tone } = $derived(compared(report.total, row, key))}
+                {const { text, tone } = $derived(compared(report, row, key))}
                 <b class={tone}>{text}</b>
               </Column>
             {/each}
           {/snippet}
         </Table>
+        {#if outOfReach(report)}<p class="small muted">{outOfReach(report)}</p>{/if}
         {#if hasChart}
           <ReportChart {report} quantity={CARBON} baselines={['average']} height={105} />
         {/if}

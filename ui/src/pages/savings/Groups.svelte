@@ -1,6 +1,6 @@
 <!-- @component The report for each application, namespace or site. -->
 <script lang="ts">
-  import { number, sentence } from '../../lib/format';
+  import { number, roughly, sentence } from '../../lib/format';
   import { BASELINES, CARBON, COST, ENERGY, chosenBaseline, saved } from '../../lib/report';
   import { links } from '../../lib/route.svelte';
   import type { Report } from '../../lib/types';
@@ -43,6 +43,10 @@
               <b>{format(saved(row, baseline, key))}</b>
             </Column>
           {/each}
+          <Column heading="Core-hours" class="number" {row}>{roughly(row.coreHours, 1)}</Column>
+          {#if report.total.gpuHours}
+            <Column heading="GPU-hours" class="number" {row}>{roughly(row.gpuHours, 1)}</Column>
+          {/if}
           <Column heading="Moves" class="number" {row}>{number(row.moves)}</Column>
         {/snippet}
       </Table>

@@ -12,6 +12,7 @@
   import Choice from '../../parts/Choice.svelte';
   import NoRecords from '../../parts/NoRecords.svelte';
   import Tile from '../../parts/Tile.svelte';
+  import Power from './Power.svelte';
 
   let { site }: { site: Site } = $props();
   const FIRST = ['load', 'price', 'carbon'];
@@ -26,9 +27,9 @@
   }));
   const history = $derived(answer.value?.times.length ? answer.value : undefined);
   const names = $derived(
-    Object.keys({ ...site.metrics, ...history?.metrics }).sort(
-      (a, b) => FIRST.indexOf(b) - FIRST.indexOf(a),
-    ),
+    Object.keys({ ...site.metrics, ...history?.metrics })
+      .filter((name) => !name.startsWith('power.'))
+      .sort((a, b) => FIRST.indexOf(b) - FIRST.indexOf(a)),
   );
 
   /** A chart of a constant says nothing. */
@@ -45,6 +46,7 @@
   }
 </script>
 
+<Power {site} {history} />
 <Card title="Metrics">
   {#snippet controls()}
     <Choice label="Period" name="since" options={PERIODS} value={chosenPeriod()} />

@@ -42,7 +42,7 @@ pub(super) fn preemption(stored: &Value, job: &Value, namespace: Namespace<'_>) 
         !copies.is_empty() && copies.iter().all(|one| one.standing == Standing::Ends);
     let is_open = !has_ended(job) && !crate::is_deleted(stored);
     (is_withdrawn && is_open && is_apart(stored) && annotations[PREEMPTIBLE] == "true").then(|| {
-        format!("{site} has stopped it for a lost service, or for a Job with a higher priority; it waits again")
+        format!("{site} has stopped it for a lost service, for a Job with a higher priority, or for its power limit; it waits again")
     })
 }
 

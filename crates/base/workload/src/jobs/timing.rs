@@ -5,10 +5,11 @@ use std::time::Duration;
 use krake_model::Timestamp;
 use serde_json::{Value, json};
 
-use super::{is_passive, next_run};
+use super::{JOB, is_passive, next_run};
 
 use crate::hooks::HOOK;
 use crate::needs::kind_of;
+use crate::pods::spec_in;
 use crate::variant::is_job;
 use crate::{digest, quoted};
 
@@ -51,6 +52,17 @@ fn is_annotated(object: &Value) -> bool {
     !annotations[FINISH_WITHIN].is_null() || !annotations[DURATION].is_null()
 }
 
+/// For how long the pods of these manifests run, if all belong to Jobs with [`DURATION`].
+pub fn known_duration(manifests: &[Value]) -> Option<Duration> {
+    let with_pods = manifests.iter().filter(|one| spec_in(one).is_some());
+    let each = with_pods.map(|one| {
+        annotated(one, DURATION)
+            .ok()?
+            .filter(|_| kind_of(one) == JOB)
+    });
+    each.collect::<Option<Vec<_>>>()?.into_iter().max()
+}
+
 impl Timing {
     /// Reads the annotations of a manifest. `None` if it has neither.
     ///
@@ -72,10 +84,7 @@ impl Timing {
             annotated(object, FINISH_WITHIN)?,
             annotated(object, DURATION)?,
         ) {
-            (None, None) => Ok(None),
-            (None, Some(_)) => Err(format!(
-                "{DURATION} has no effect without {FINISH_WITHIN}: add that, or leave it out"
-            )),
+            (None, _) => Ok(None),
             (Some(within), Some(duration)) if duration >= within => Err(format!(
                 "{DURATION} ({}) must be shorter than {FINISH_WITHIN} ({})",
                 humantime::format_duration(duration),
@@ -191,7 +200,6 @@ mod tests {
             (job("8d", ()), "between 1s and 7d"),
             (job("1h", "0s"), "between 1s and 7d"),
             (job("1h", "60m"), "(1h) must be shorter"),
-            (job((), "1h"), "no effect without"),
             (deployment, "no effect here"),
             (nested, "no effect here"),
         ] {

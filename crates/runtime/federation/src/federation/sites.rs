@@ -118,6 +118,7 @@ pub(super) fn site_states(
         cordoned: site.cordoned,
         leaving: site.leaving,
         draining: site.draining,
+        sheds: false,
         home_for: site.home_for.clone(),
         ..SiteState::unreported(Target {
             node: site.node,

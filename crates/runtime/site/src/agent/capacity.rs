@@ -4,7 +4,7 @@ mod apart;
 mod exchange;
 pub(super) mod probe;
 mod queue;
-mod usage;
+mod shedding;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -38,6 +38,7 @@ use super::assignments::Assignments;
 use super::context::{Context, part, workload_of};
 use super::holder::Holder;
 use super::outbox::Outbox;
+use super::power::Power;
 use crate::proven::has_run_with_its_rights;
 
 /// How long after an apply its reservation lasts at most. By then its pods exist and count as used
@@ -61,7 +62,7 @@ const TURN_TIME: Duration = Duration::from_millis(800);
 part! {
     /// The capacity that this site offers and reserves.
     pub struct Capacity {
-        uses { context: Context, outbox: Outbox, holder: Holder, assignments: Assignments }
+        uses { context: Context, outbox: Outbox, holder: Holder, assignments: Assignments, power: Power }
         settings {
             limit: Resources,
             reservation_ttl: Duration,
@@ -71,6 +72,7 @@ part! {
         state {
             apart: Mutex<apart::Apart>,
             local_owner: queue::LocalOwner,
+            shed: Mutex<shedding::Shed>,
             /// Counts changes of capacity, health or API kinds.
             changed: watch::Sender<u64>,
         }
@@ -376,6 +378,14 @@ impl Capacity {
         if terms.is_agreed && !is_known {
             return Err(refused("the promise of room has ended".to_owned()));
         }
+        if !is_known {
+            let objection = self.power_objection(backend, &workload, request.needs)(&[]);
+            let is_met = terms.is_for_demand && self.power.is_demand_met();
+            let is_met = is_met.then(|| "its demand for power is met".to_owned());
+            if let Some(why) = objection.or(is_met) {
+                return Err(BackendError::new(Code::NoCapacity, why));
+            }
+        }
         // Others may have come during the checks.
         if has_to_wait() {
             return Ok(Reply::Later);
@@ -545,6 +555,10 @@ impl Capacity {
                 Ok(_) => self.counted(&backend).await,
                 Err(_) => BTreeSet::new(),
             };
+            // Likewise, no pod may be missing when its reservation ends.
+            if read.is_ok() {
+                self.power.measure(&backend).await;
+            }
             if self.limit != UNLIMITED {
                 let shares = self.own_shares(&backend.name);
                 // A Job that is wider than the limit gets what the others have freed.

@@ -8,22 +8,22 @@ use krake_agent::jobs::Planner;
 use krake_agent::machine::PAUSE_MIN;
 use krake_agent::orders::Run;
 use krake_driver::{Observed, TimedJob};
+use krake_model::AppUid;
 use krake_model::decision::Target;
 use krake_model::jobs::{JobState, JobStatus};
-use krake_model::{AppKey, AppUid};
 use krake_node_catalog::clock::now;
 use krake_node_catalog::records::CopyReport;
 use krake_owner::world::World as _;
 use krake_placement::decide::SiteState;
-use krake_savings::Size;
-use krake_workload::needs::needs_of;
 use krake_workload::title;
 use parking_lot::Mutex;
 use tracing::{info, warn};
 
 use super::context::{Context, part};
 use super::outbox::Outbox;
+use super::power::Power;
 use super::{CopyKey, SiteBackend};
+use crate::savings::account_named;
 
 /// The longest pause while a Job waits. No event tells the agent of a new forecast, or that a user
 /// wants the Job to start.
@@ -31,12 +31,10 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(3);
 
 /// A running Job that may have waited. It is accounted apart from its application, because only its
 /// own hours were shifted.
-#[derive(Clone, Debug)]
+#[derive(Clone, Copy, Debug)]
 pub struct RunningJob {
-    /// Its application.
-    pub of: AppUid,
-    /// The component that it comes from.
-    component: String,
+    /// The identity of its account.
+    pub account: AppUid,
     /// For how many milliseconds it has waited.
     pub waited: u64,
 }
@@ -44,7 +42,7 @@ pub struct RunningJob {
 part! {
     /// The Jobs at this site that may wait.
     pub struct Jobs {
-        uses { context: Context, outbox: Outbox }
+        uses { context: Context, outbox: Outbox, power: Power }
         state {
             /// Those of each copy that run now.
             running: Mutex<BTreeMap<CopyKey, Vec<TimedJob>>>,
@@ -86,10 +84,15 @@ impl Jobs {
         let running = observed.jobs.iter().filter(is_running).cloned().collect();
         self.running.lock().insert(key, running);
         let (mut due, mut all) = self.plan_jobs(backend, run, &observed.jobs);
-        if run.holds_runs {
-            let held = all.iter_mut().filter(|job| due.contains(job));
+        let may_start = |due: &JobStatus| {
+            let job = observed.jobs.iter().find(|job| job.name == due.name);
+            let mut manifests = run.assignment.manifests.iter();
+            let manifest = job.and_then(|job| manifests.find(|one| title(one) == job.component));
+            !run.holds_runs && manifest.is_none_or(|job| self.power.start_job(backend, uid, job))
+        };
+        for held in due.extract_if(.., |job| !may_start(job)) {
+            let held = all.iter_mut().filter(|job| **job == held);
             held.for_each(|job| job.state = JobState::Waiting);
-            due.clear();
         }
         let mut pause = None;
         for job in due {
@@ -152,32 +155,18 @@ impl Jobs {
         .plan_all(jobs)
     }
 
-    /// The Jobs that may wait and run at a backend now. Each has an identity of its own.
-    pub fn running_jobs(&self, backend: &str) -> BTreeMap<AppUid, RunningJob> {
+    /// The Job of an application with this name, if it may have waited, and runs now.
+    pub fn running_job(&self, backend: &str, of: AppUid, name: &str) -> Option<RunningJob> {
         let all = self.running.lock();
-        let copies = all.iter().filter(|((_, at), _)| at == backend);
-        let jobs = copies.flat_map(|((of, _), jobs)| jobs.iter().map(|job| (*of, job)));
-        let running = jobs.map(|(of, job)| {
-            let hash = blake3::hash(format!("{of}/{}/{}", job.name, job.created).as_bytes());
-            let bytes = std::array::from_fn(|at| hash.as_bytes()[at]);
-            let started = job.started.as_ref();
-            let job = RunningJob {
-                of,
-                component: job.component.clone(),
-                waited: started.map_or(0, |one| one.start.millis_since(one.submitted)),
-            };
-            (AppUid::new(uuid::Uuid::from_bytes(bytes)), job)
-        });
-        running.collect()
-    }
-
-    /// The name of a Job's application, and what the Job requests.
-    pub fn size_of_job(&self, job: &RunningJob) -> Option<(AppKey, Size)> {
-        let mut assignment = self.context.ledger.get(&job.of)?;
-        let manifests = &mut assignment.manifests;
-        manifests.retain(|manifest| title(manifest) == job.component);
-        let size = Size::of(&needs_of(manifests).ok()?.resources, manifests);
-        Some((assignment.app, size))
+        let job = all
+            .get(&(of, backend.to_owned()))?
+            .iter()
+            .find(|job| job.name == name)?;
+        let started = job.started.as_ref();
+        Some(RunningJob {
+            account: account_named(&format!("{of}/{name}/{}", job.created)),
+            waited: started.map_or(0, |one| one.start.millis_since(one.submitted)),
+        })
     }
 
     /// Forgets the Jobs of a copy that is gone.

@@ -1,21 +1,25 @@
 //! Samples the site's applications and metrics, and sends its records to the catalog.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use krake_driver::PodTime;
+use krake_model::Timestamp;
 use krake_model::decision::Target;
+use krake_model::metric::POWER_USED;
 use krake_node_catalog::clock::now;
 use krake_node_catalog::records;
 use krake_node_federation::federation::Federation;
 use krake_owner::world::World as _;
-use krake_savings::{Book, Hour, Watts};
+use krake_savings::{Book, Hour, Pod, Size, Watts};
 use krake_spec::Defaults;
 use tokio::time::MissedTickBehavior;
 
 use super::outbox::Outbox;
-use super::residents::{Surroundings, stamp_of};
-use super::stored::{day_key, group_of, run_key, runs, watts_key, watts_of};
-use crate::agent::{Agent, SiteBackend};
+use super::residents::{Payer, Surroundings, hash, stamp_of};
+use super::stored::{day_key, days, group_of, run_key, runs, watts_key, watts_of};
+use crate::agent::{Agent, RunningJob, SiteBackend};
 
 /// The pause before the catalog is asked again for its newest state.
 const RETRY: Duration = Duration::from_secs(1);
@@ -39,6 +43,8 @@ struct Account {
     backend: Arc<SiteBackend>,
     target: Target,
     book: Book,
+    /// The pods of Jobs that may have waited. The agent forgets such a Job at its end.
+    waited: BTreeMap<u64, RunningJob>,
 }
 
 impl Accountant {
@@ -67,7 +73,7 @@ impl Accountant {
         loop {
             ticks.tick().await;
             let now = now().as_millis();
-            self.sample(&mut accounts, now);
+            self.sample(&mut accounts, now).await;
             if let Some(watts) = watts.take() {
                 outbox.send([(
                     group_of(catalog, site),
@@ -89,61 +95,87 @@ impl Accountant {
             backend: backend.name.clone(),
         };
         let place = target.to_string();
-        let today = day_key(&place, self.hour.day_of(now().as_millis()));
-        let today = catalog.read(&today);
+        let last = days(catalog).into_iter().filter(|day| day.place == place);
+        let last = last.max_by_key(|day| day.spans.last().copied());
         let mut open = runs(catalog, |_, _, at| at == place);
         open.retain(|run| run.to.is_none());
         Account {
             backend: Arc::clone(backend),
-            book: Book::new(
-                &place,
-                self.hour,
-                self.watts,
-                today.map(|(day, _)| day),
-                open,
-            ),
+            book: Book::new(&place, self.hour, self.watts, last, open),
+            waited: BTreeMap::new(),
             target,
         }
     }
 
-    fn sample(&self, accounts: &mut [Account], now: i64) {
-        let moment = self.federation.moment();
+    async fn sample(&self, accounts: &mut [Account], now: i64) {
+        for account in accounts {
+            if account.backend.silent_since.lock().is_some() {
+                account.book.skip();
+            } else if let Ok(pods) = self.agent.power.pod_times(&account.backend).await {
+                self.note(account, &pods, now);
+            }
+        }
+    }
+
+    fn note(&self, account: &mut Account, times: &[PodTime], now: i64) {
+        let (moment, backend) = (self.federation.moment(), &account.backend.name);
+        let state = moment
+            .sites()
+            .iter()
+            .find(|site| site.target == account.target);
+        let Some(state) = state.filter(|state| state.report_age.is_some()) else {
+            return;
+        };
+        let place = &account.target.to_string();
         let surroundings = Surroundings {
             federation: &self.federation,
             defaults: &self.defaults,
             sites: moment.sites(),
+            place,
         };
-        let stamp = stamp_of(moment.sites());
+        let waited = times.iter().filter_map(|pod| {
+            let job = || {
+                self.agent
+                    .jobs
+                    .running_job(backend, pod.uid?, pod.job.as_ref()?)
+            };
+            Some((pod.id, account.waited.get(&pod.id).copied().or_else(job)?))
+        });
+        account.waited = waited.collect();
+        let seed = stamp_of(moment.sites());
+        let assigned = self.agent.generations_at(backend).into_iter();
+        let stamps = BTreeMap::from_iter(assigned.map(|(uid, generation, epoch)| {
+            (uid, hash((seed, generation, epoch.term, epoch.index)))
+        }));
+        let payer = |pod: &PodTime| Payer::of(pod, account.waited.get(&pod.id).copied(), self.hour);
+        let pods = times.iter().map(|pod| {
+            let payer = payer(pod);
+            Pod {
+                id: pod.id,
+                account: payer.account(pod, place),
+                stamp: match payer {
+                    // No assignment here tells of a change of the namespace's policy.
+                    Payer::Pool(_) => Some(hash((seed, now / self.hour.saved_every()))),
+                    Payer::App(uid) | Payer::Job(uid, _) => stamps.get(&uid).copied(),
+                },
+                size: Size::of_pod(&pod.requests, &pod.devices),
+                from: pod.from.as_millis(),
+                to: pod.to.map(Timestamp::as_millis),
+            }
+        });
+        let pods = Vec::from_iter(pods);
+        let mut metrics = state.metrics.clone();
         let pue = moment.definitions().specs.get("pue");
         let pue = pue.and_then(|spec| spec.assumed).unwrap_or(1.0);
-        for Account {
-            backend,
-            target,
-            book,
-        } in accounts
-        {
-            let state = moment.sites().iter().find(|site| site.target == *target);
-            let answers = backend.inventory.lock().is_ok();
-            let Some(state) = state.filter(|state| answers && state.report_age.is_some()) else {
-                book.skip();
-                continue;
-            };
-            let mut metrics = state.metrics.clone();
-            metrics.entry("pue".to_owned()).or_insert(pue);
-            let mut stamps = self.agent.capacity.running(&backend.name, stamp);
-            let jobs = self.agent.jobs.running_jobs(&backend.name);
-            stamps.extend(jobs.keys().map(|uid| (*uid, stamp)));
-            book.sample(now, &metrics, &stamps, |uid| match jobs.get(uid) {
-                Some(job) => {
-                    let (app, size) = self.agent.jobs.size_of_job(job)?;
-                    surroundings.describe_job(&job.of, app, size, job.waited)
-                }
-                None => {
-                    let (app, size) = self.agent.capacity.size_of(uid)?;
-                    surroundings.describe(uid, app, size)
-                }
-            });
-        }
+        metrics.entry("pue".to_owned()).or_insert(pue);
+        let running = pods.iter().filter(|pod| pod.to.is_none());
+        let watts = running.fold(0.0, |sum, pod| sum + self.watts.watts(&pod.size));
+        metrics.insert(POWER_USED.to_owned(), watts);
+        let by_id = BTreeMap::from_iter(times.iter().map(|pod| (pod.id, pod)));
+        account.book.sample(now, &metrics, &pods, |pod| {
+            let pod = by_id[&pod.id];
+            surroundings.describe(payer(pod), pod)
+        });
     }
 
     fn save(&self, accounts: &mut [Account], outbox: &Outbox) {

@@ -1,32 +1,97 @@
-//! Describes an application of this site for its accounts.
+//! Says whom the pods of this site are accounted to, and describes those accounts.
 
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::hash::{DefaultHasher, Hash, Hasher as _};
 
+use krake_driver::PodTime;
+use krake_model::application::CopyRole;
 use krake_model::decision::Trigger;
+use krake_model::plain::app_of;
 use krake_model::{AppKey, AppUid, Timestamp};
 use krake_node_catalog::kinds::{spec_of, views};
 use krake_node_catalog::records;
 use krake_node_federation::federation::Federation;
 use krake_placement::appraisal::allowed_places;
 use krake_placement::decide::SiteState;
-use krake_savings::{Resident, Run, Size};
+use krake_savings::{Hour, Resident, Run};
 use krake_spec::{Defaults, resolve};
+use krake_workload::needs::Needs;
 use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::stored::runs_prefix;
+use crate::agent::RunningJob;
 
 /// How far the clocks of two sites may differ, in milliseconds.
 const CLOCKS_DIFFER_MS: i64 = 3_600_000;
 
+pub(super) fn hash(value: impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
+}
+
+/// The identity of an account that is no application. It is the same after a restart.
+pub(crate) fn account_named(name: &str) -> AppUid {
+    let hash = blake3::hash(name.as_bytes());
+    AppUid::new(uuid::Uuid::from_bytes(std::array::from_fn(|at| {
+        hash.as_bytes()[at]
+    })))
+}
+
 /// A number that changes when applications may be allowed at other places than before.
 pub(super) fn stamp_of(sites: &[SiteState]) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    for site in sites {
-        (&site.target.backend, &*site.labels, site.kinds.len()).hash(&mut hasher);
-        (site.gateway as u8, site.runs_nothing).hash(&mut hasher);
+    hash(Vec::from_iter(sites.iter().map(|site| {
+        let devices = site.room.iter().flat_map(|room| room.others.keys());
+        let offer = (
+            site.kinds.len(),
+            site.gateway as u8,
+            Vec::from_iter(devices),
+        );
+        (
+            &site.target.backend,
+            &*site.labels,
+            site.runs_nothing,
+            offer,
+        )
+    })))
+}
+
+/// Whom a pod is accounted to.
+#[derive(Clone, Copy)]
+pub(super) enum Payer {
+    /// Its application.
+    App(AppUid),
+    /// A Job of this application that may have waited. Only its own hours were shifted.
+    Job(AppUid, RunningJob),
+    /// All plain Jobs and unowned pods of its namespace that are alike, and have waited for so many
+    /// milliseconds. Thousands of them then need few records.
+    Pool(u64),
+}
+
+impl Payer {
+    pub(super) fn of(pod: &PodTime, job: Option<RunningJob>, hour: Hour) -> Self {
+        let step = hour.millis().unsigned_abs().div_ceil(4);
+        match (pod.uid.filter(|_| !pod.app.is_job()), job) {
+            (Some(uid), None) => Self::App(uid),
+            (Some(uid), Some(job)) => Self::Job(uid, job),
+            (None, job) => Self::Pool(job.map_or(0, |job| (job.waited + step / 2) / step * step)),
+        }
     }
-    hasher.finish()
+
+    pub(super) fn account(self, pod: &PodTime, place: &str) -> AppUid {
+        match self {
+            Self::App(uid) => uid,
+            Self::Job(_, job) => job.account,
+            Self::Pool(waited) => {
+                let devices = Vec::from_iter(pod.devices.iter().map(|(name, _)| &**name));
+                let namespace = &pod.app.namespace;
+                account_named(&format!(
+                    "{namespace} {place} {waited} {}",
+                    devices.join(" ")
+                ))
+            }
+        }
+    }
 }
 
 /// What describing needs to know.
@@ -34,64 +99,82 @@ pub(super) struct Surroundings<'a> {
     pub(super) federation: &'a Federation,
     pub(super) defaults: &'a Defaults,
     pub(super) sites: &'a [SiteState],
+    /// The place of the accounts.
+    pub(super) place: &'a str,
 }
 
 impl Surroundings<'_> {
-    /// `None` if the catalog does not assign the application to this site. A site that was lost
-    /// still has such copies for a moment, and they must not count as moves back.
-    pub(super) fn describe(&self, uid: &AppUid, app: AppKey, size: Size) -> Option<Resident> {
+    /// The account of a pod. Its application may be gone by now.
+    pub(super) fn describe(&self, payer: Payer, pod: &PodTime) -> (AppKey, Resident) {
+        let app = match payer {
+            Payer::Pool(_) => app_of(&pod.app.namespace),
+            Payer::App(_) | Payer::Job(..) => pod.app.clone(),
+        };
+        let object = (self.federation).application(&app, |one| one.application().ok()?.cloned());
+        let object = object.unwrap_or_default();
+        let (spec, definitions) = (spec_of(&object).0, self.federation.definitions());
+        let (policy, needs, _) = resolve(&spec, &app.namespace, &definitions, self.defaults);
+        let needs = match payer {
+            Payer::Pool(_) => Needs {
+                resources: pod.requests,
+                others: pod
+                    .devices
+                    .iter()
+                    .map(|(name, _)| name.to_string())
+                    .collect(),
+                kinds: [krake_workload::jobs::JOB.to_owned()].into(),
+                ..Needs::default()
+            },
+            Payer::App(_) | Payer::Job(..) => needs,
+        };
+        let (history, waited) = match payer {
+            Payer::App(uid) => (self.history(uid, &app, &object), None),
+            Payer::Job(uid, job) => (self.history(uid, &app, &object), Some(job.waited)),
+            Payer::Pool(waited) => (Some(Resident::default()), Some(waited)),
+        };
+        let resident = Resident {
+            // Without its policy, nothing may count as saved.
+            allowed: match object.is_null() {
+                true => Some(vec![self.place.to_owned()]),
+                false => allowed_places(&policy, &needs, self.sites, self.place),
+            },
+            has_left: history.is_none(),
+            waited: waited.unwrap_or(0),
+            of_jobs: waited.is_some(),
+            ..history.unwrap_or_default()
+        };
+        (app, resident)
+    }
+
+    /// How an application came here. `None` if the catalog does not assign it to this site.
+    fn history(&self, uid: AppUid, app: &AppKey, object: &Value) -> Option<Resident> {
         let (catalog, own) = (&self.federation.catalog, self.federation.own);
-        let group = catalog.group_of(&app);
-        let all = catalog.assignments(&app).ok()?;
-        let (slot, copy) = (all.iter().filter(|(_, assigned, _)| assigned.uid == *uid))
-            .find_map(|(slot, assigned, _)| Some((*slot, assigned.copy_at(own)?)))?;
-        let object = self
-            .federation
-            .application(&app, |one| one.application().ok()?.cloned())?;
+        let all = catalog.assignments(app).ok()?;
+        let (slot, ..) = all.iter().find(|(_, assigned, _)| {
+            let copy = assigned.copy_at(own).filter(|_| assigned.uid == uid);
+            copy.is_some_and(|copy| copy.role != CopyRole::Deleting)
+        })?;
         // Only an application at several sites has records of its slots.
-        let decision = match catalog.read(&records::slot_key(&app, slot)) {
+        let decision = match catalog.read(&records::slot_key(app, *slot)) {
             Some((record, _)) => record.decision,
             None => catalog
-                .read(&records::placement_key(&app).view::<views::Placement>())
+                .read(&records::placement_key(app).view::<views::Placement>())
                 .and_then(|(one, _)| one.status.decision),
         };
         let trigger = decision.map(|one| one.trigger);
-        let earlier = catalog.list(group, &runs_prefix(&app));
+        let earlier = catalog.list(catalog.group_of(app), &runs_prefix(app));
         let created = Timestamp::deserialize(&object["metadata"]["creationTimestamp"]);
         let created = created.map_or(0, |created| created.as_millis() - CLOCKS_DIFFER_MS);
         let newest = (earlier.iter().rev())
             .filter_map(|(key, entry)| krake_node_catalog::catalog::parse::<Run>(key, entry))
             // Earlier applications of this name are older. The runs of its Jobs lie in between.
             .take_while(|run| run.from >= created)
-            .find(|run| run.uid == *uid && run.slot == slot);
+            .find(|run| run.uid == uid && run.slot == *slot);
         Some(Resident {
-            allowed: self.allowed(&object, &app, &copy.target.to_string()),
+            slot: *slot,
             first: newest.map(|run| run.first),
             failover: matches!(trigger, Some(Trigger::SiteLost | Trigger::SiteFailed)),
-            waited: 0,
-            slot,
-            app,
-            size,
+            ..Resident::default()
         })
-    }
-
-    /// A Job of the application `uid` that is accounted by itself.
-    pub(super) fn describe_job(
-        &self,
-        uid: &AppUid,
-        app: AppKey,
-        size: Size,
-        waited: u64,
-    ) -> Option<Resident> {
-        Some(Resident {
-            waited,
-            ..self.describe(uid, app, size)?
-        })
-    }
-
-    fn allowed(&self, object: &Value, app: &AppKey, here: &str) -> Option<Vec<String>> {
-        let (spec, definitions) = (spec_of(object).0, self.federation.definitions());
-        let (policy, needs, _) = resolve(&spec, &app.namespace, &definitions, self.defaults);
-        allowed_places(&policy, &needs, self.sites, here)
     }
 }

@@ -31,7 +31,12 @@ pub(super) fn runs_prefix(app: &AppKey) -> String {
 }
 
 pub(super) fn run_key(run: &Run) -> String {
-    format!("{}{:013}/{}", runs_prefix(&run.app), run.from, run.place)
+    // Several accounts of one application can begin in the same millisecond.
+    let account = run
+        .of_jobs
+        .then(|| format!("-{:08x}", run.uid.as_uuid().as_fields().0));
+    let (prefix, account) = (runs_prefix(&run.app), account.unwrap_or_default());
+    format!("{prefix}{:013}{account}/{}", run.from, run.place)
 }
 
 /// The watts of any site, from this node's replica.

@@ -26,7 +26,7 @@ impl Capacity {
     }
 
     /// Returns whether the owner acts on the call. `None`: it has not answered.
-    async fn call(&self, app: &AppKey, call: Call) -> Option<bool> {
+    pub(crate) async fn call(&self, app: &AppKey, call: Call) -> Option<bool> {
         let federation = &self.context.federation;
         let catalog = &federation.catalog;
         let leader = catalog

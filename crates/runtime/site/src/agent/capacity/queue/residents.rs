@@ -64,7 +64,7 @@ impl Capacity {
     }
 
     /// The applications that are assigned to a backend.
-    fn residents(&self, backend: &SiteBackend) -> Vec<Arc<Resident>> {
+    pub(crate) fn residents(&self, backend: &SiteBackend) -> Vec<Arc<Resident>> {
         let mut residents = backend.queue.residents.lock();
         let mut before = std::mem::take(&mut residents.known);
         for (uid, generation, epoch) in self.context.ledger.generations_at(&backend.name) {
@@ -160,7 +160,9 @@ impl Capacity {
             };
             return Ok((prospect, Vec::new()));
         };
-        let is_allowed = self.limit_without(backend, ticket.uid, needs);
+        let is_within = self.limit_without(backend, ticket.uid, needs);
+        let objection = self.power_objection(backend, workload, needs);
+        let is_allowed = move |gone: &[AppUid]| is_within(gone) && objection(gone).is_none();
         let [leaving, jobs] =
             [leaving, jobs].map(|all| Vec::from_iter(all.iter().map(|it| it.uid)));
         let is_bound = !Claims::of(&workload.components).named.is_empty();

@@ -13,7 +13,7 @@ use crate::agent::capacity::Capacity;
 
 impl Capacity {
     /// Whether this backend has a plain Job that needs no capacity.
-    pub(super) fn is_suspended_at(&self, backend: &SiteBackend, uid: &AppUid) -> bool {
+    pub(crate) fn is_suspended_at(&self, backend: &SiteBackend, uid: &AppUid) -> bool {
         let ledger = &self.context.ledger;
         let is_job =
             ledger.runs(uid, &backend.name) && ledger.app_of(uid).is_some_and(|it| it.is_job());

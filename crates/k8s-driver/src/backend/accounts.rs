@@ -1,0 +1,172 @@
+//! Finds the application that each metered pod is accounted to.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use krake_driver::{BackendError, Code, PodTime};
+use krake_model::plain::app_of;
+use krake_model::{AppKey, AppUid, Timestamp};
+use kube::api::{ListParams, ObjectMeta};
+use tracing::debug;
+
+use super::Inner;
+use super::ended::job_named;
+use super::instances::labelled;
+use crate::cluster::call;
+use crate::ledger::Ledger;
+use crate::meter::{Account, KEPT_MS, now};
+
+/// For so many milliseconds, a pod without an application may still get one.
+const PATIENCE_MS: i64 = 30_000;
+
+/// The ledgers of the applications that have just gone, and when. Their pods may still be open.
+#[derive(Default)]
+pub(super) struct Departed(VecDeque<(Timestamp, Ledger)>);
+
+impl Departed {
+    pub(super) fn note(&mut self, ledger: Option<Ledger>) {
+        let now = now();
+        self.0.retain(|(at, _)| now < at.plus_millis(KEPT_MS));
+        self.0.extend(ledger.map(|ledger| (now, ledger)));
+    }
+}
+
+/// The applications of some namespaces of the cluster.
+#[derive(Default)]
+struct Owners {
+    /// By the namespace in the cluster, and the identity.
+    apps: BTreeMap<String, BTreeMap<AppUid, AppKey>>,
+    /// By namespace, kind and name.
+    objects: BTreeMap<[String; 3], AppUid>,
+}
+
+impl Owners {
+    /// The application of a pod, if its name tells. That saves reading its owners.
+    fn by_name(&self, place: &str, pod: &ObjectMeta) -> Option<AppUid> {
+        let owner = pod.owner_references.iter().flatten().next()?;
+        let find =
+            |kind: &str, name: &str| self.objects.get(&[place, kind, name].map(String::from));
+        let above = match owner.kind.as_str() {
+            "ReplicaSet" => "Deployment",
+            _ => "CronJob",
+        };
+        let above = || find(above, owner.name.rsplit_once('-')?.0);
+        find(&owner.kind, &owner.name).or_else(above).copied()
+    }
+}
+
+impl Inner {
+    fn owners_in(&self, places: &BTreeSet<&str>) -> Owners {
+        let mut owners = Owners::default();
+        for (uid, (app, place)) in self.ended_apps(None) {
+            owners.apps.entry(place).or_default().insert(uid, app);
+        }
+        let (known, departed) = (self.known.lock(), self.departed.lock());
+        let ledgers = departed.0.iter().map(|(_, ledger)| ledger);
+        let ledgers = ledgers.chain(known.values().map(|one| &one.ledger));
+        for ledger in ledgers.filter(|one| places.contains(one.namespace.as_str())) {
+            let apps = owners.apps.entry(ledger.namespace.clone()).or_default();
+            apps.insert(ledger.uid, ledger.app.clone());
+            for object in &ledger.objects {
+                let key = [&ledger.namespace, &object.kind, &object.name].map(String::clone);
+                owners.objects.insert(key, ledger.uid);
+            }
+        }
+        owners
+    }
+
+    async fn account_of(
+        &self,
+        pod: &ObjectMeta,
+        owners: &Owners,
+    ) -> Result<Option<Account>, BackendError> {
+        let place = pod.namespace.as_deref().unwrap_or_default();
+        let Some(apps) = owners.apps.get(place) else {
+            return Ok(None);
+        };
+        let uid = match owners.by_name(place, pod).or_else(|| labelled(pod)) {
+            None => self.root_of(pod).await?.map(|(uid, _)| uid),
+            named => named,
+        };
+        if let Some((uid, app)) = uid.and_then(|uid| apps.get_key_value(&uid)) {
+            return Ok(Some(Account::Of(app.clone(), Some(*uid))));
+        }
+        let host = apps.values().next().map(|app| app_of(&app.namespace));
+        let is_created = host.is_some() && self.has_created(place).await?;
+        Ok(host
+            .filter(|_| is_created)
+            .map(|host| Account::Of(host, None)))
+    }
+
+    /// Meters the pods that a namespace had before its first application, as an adopted one has.
+    pub(super) async fn meter_pods_of(&self, place: &str) {
+        let listed = async {
+            let api = self.core("Pod", Some(place)).await?;
+            call("listing pods", api.list(&ListParams::default())).await
+        };
+        match listed.await {
+            Ok(pods) => self.capacity().meter_too(pods.items),
+            Err(error) => debug!(place, %error, "its pods are accounted from their next change"),
+        }
+    }
+
+    pub(super) async fn pod_times(&self) -> Result<Vec<PodTime>, BackendError> {
+        self.load().await?;
+        self.watch(&job_named("")).await;
+        let unread = || BackendError::new(Code::Busy, "the pods have not been read yet");
+        let open = self.capacity().with_meter(|meter| {
+            meter.forget(now());
+            let open = meter
+                .pods
+                .iter()
+                .filter_map(|(id, pod)| match &pod.account {
+                    Account::Open(metadata, since) => Some((*id, metadata.clone(), *since)),
+                    _ => None,
+                });
+            Vec::from_iter(open)
+        });
+        let (open, mut found) = (open.ok_or_else(unread)?, Vec::new());
+        self.departed.lock().note(None);
+        if !open.is_empty() {
+            let places = open
+                .iter()
+                .filter_map(|(_, pod, _)| pod.namespace.as_deref());
+            let owners = self.owners_in(&places.collect());
+            for (id, pod, since) in &open {
+                // The next call asks again if the cluster has not answered.
+                let Ok(account) = self.account_of(pod, &owners).await else {
+                    break;
+                };
+                let is_late = since.plus_millis(PATIENCE_MS) < now();
+                let account = account.or(is_late.then_some(Account::Foreign));
+                found.extend(account.map(|account| (*id, account)));
+            }
+        }
+        let mut apps = BTreeSet::from_iter(self.known.lock().keys().copied());
+        apps.extend(self.departed.lock().0.iter().map(|(_, ledger)| ledger.uid));
+        // The pods of a released namespace keep running.
+        let is_ours = |uid: &Option<AppUid>| uid.is_none_or(|uid| apps.contains(&uid));
+        let times = self.capacity().with_meter(|meter| {
+            for (id, account) in found {
+                meter.pods.entry(id).and_modify(|pod| pod.account = account);
+            }
+            let times = meter
+                .pods
+                .iter()
+                .filter_map(|(id, pod)| match &pod.account {
+                    Account::Of(app, uid) if pod.to.is_some() || is_ours(uid) => Some(PodTime {
+                        id: *id,
+                        app: app.clone(),
+                        uid: *uid,
+                        job: pod.job.clone(),
+                        requests: pod.requests,
+                        devices: pod.devices.clone(),
+                        from: pod.from,
+                        to: pod.to,
+                    }),
+                    _ => None,
+                });
+            times.collect()
+        });
+        times.ok_or_else(unread)
+    }
+}

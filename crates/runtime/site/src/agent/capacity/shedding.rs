@@ -1,0 +1,194 @@
+//! Keeps the site within its power limit: refuses new work, stops Jobs, and asks applications to move.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use krake_agent::power::{Tenant, Way, shed};
+use krake_agent::queue::Resident;
+use krake_driver::Workload;
+use krake_model::application::CopyRole;
+use krake_model::assignment::Assigned;
+use krake_model::decision::Target;
+use krake_model::{AppKey, AppUid, Resources};
+use krake_node_catalog::level::Feature;
+use krake_placement::queue::Call;
+use krake_workload::needs::needs_of;
+use tokio::time::{Instant, sleep};
+use tracing::info;
+
+use super::Capacity;
+use crate::agent::SiteBackend;
+
+/// The time between two checks of the limit.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// For this time after a call, an application counts as leaving.
+const ANSWER_TIME: Duration = Duration::from_secs(5);
+/// An application that has not moved is asked again after this time.
+const STAY_TIME: Duration = Duration::from_secs(45);
+/// The most applications that a finding names.
+const NAMED_MAX: usize = 10;
+
+/// What the last checks have done and found.
+#[derive(Default)]
+pub(super) struct Shed {
+    asked: BTreeMap<AppUid, Instant>,
+    /// The limit, and what stays although it is above that, with its watts.
+    rest: Option<(f64, Vec<(String, f64)>)>,
+}
+
+/// Whether an application restarts here, returns after a failed move, or starts from its standby.
+fn belongs(assign: &Assigned, is_here: impl Fn(&Target) -> bool) -> bool {
+    let copies = assign
+        .copies
+        .iter()
+        .filter(|copy| copy.role != CopyRole::Deleting);
+    let standbys = assign.transfers.iter().filter(|one| one.refresh.is_some());
+    let copied = assign.carry_over.copied.iter();
+    let old_volumes = copied.filter(|one| one.left.as_ref().is_some_and(|left| left.is_standby));
+    (copies.map(|copy| &copy.target))
+        .chain(assign.back.iter().chain(&assign.carry_over.data_at))
+        .chain(standbys.map(|one| &one.to))
+        .chain(old_volumes.map(|one| &one.from))
+        .any(is_here)
+}
+
+impl Capacity {
+    /// Says why the limit keeps a workload from this site if some applications were gone.
+    pub(super) fn power_objection(
+        &self,
+        backend: &SiteBackend,
+        workload: &Workload,
+        needs: Resources,
+    ) -> impl Fn(&[AppUid]) -> Option<String> + Send + use<> {
+        let federation = &self.context.federation;
+        let is_new = || {
+            let assigned = federation
+                .catalog
+                .assignments(&workload.app)
+                .unwrap_or_default();
+            let is_here = |target: &Target| target.node == federation.own;
+            self.is_suspended_at(backend, &workload.uid)
+                || !assigned
+                    .iter()
+                    .any(|(_, one, _)| one.uid == workload.uid && belongs(one, is_here))
+        };
+        let applies = self.power.limit().is_some() && is_new();
+        let objection = applies.then(|| self.power.objection(workload, &needs));
+        move |gone| objection.as_ref()?(gone)
+    }
+
+    /// How a resident can leave. `None` if it is leaving.
+    fn way_of(&self, resident: &Resident, asked: Option<Duration>) -> Option<Way> {
+        let (federation, workload) = (&self.context.federation, &resident.workload);
+        let (assign, _) = (federation.catalog)
+            .assignment_at(&workload.app, federation.own)
+            .ok()??;
+        let is_active = assign.copy_at(federation.own)?.role == CopyRole::Active;
+        (is_active && asked.is_none_or(|ago| ago >= ANSWER_TIME)).then_some(())?;
+        let may_move = || {
+            let is_held = federation.application(&workload.app, |stored| {
+                let spec = &stored.application().ok()??["spec"];
+                Some(spec["migration"]["enabled"] == false || spec["placement"]["pin"].is_object())
+            });
+            let is_stateless = needs_of(&workload.components).is_ok_and(|needs| !needs.has_data);
+            asked.is_none() && !resident.is_batch && is_stateless && is_held == Some(false)
+        };
+        Some(match resident.preemptible {
+            // Owners of a lower level know neither call.
+            _ if !Feature::Batches.is_allowed(&federation.catalog) => Way::Stays,
+            Some((priority, since)) => Way::Stops(priority, since),
+            None if may_move() => Way::Moves,
+            None => Way::Stays,
+        })
+    }
+
+    /// The calls that bring the site down to its limit.
+    fn calls_for(&self, limit: f64) -> Vec<(AppKey, Call)> {
+        let draws = self.power.draws();
+        if draws.values().map(|one| one.watts).sum::<f64>() <= limit {
+            self.shed.lock().rest = None;
+            return Vec::new();
+        }
+        let mut asked = std::mem::take(&mut self.shed.lock().asked);
+        asked.retain(|_, at| at.elapsed() < STAY_TIME);
+        let residents = self
+            .context
+            .backends
+            .iter()
+            .flat_map(|one| self.residents(one));
+        let residents = BTreeMap::from_iter(residents.map(|one| (one.workload.uid, one)));
+        let tenants = residents.iter().filter_map(|(uid, one)| {
+            Some(Tenant {
+                uid: *uid,
+                namespace: one.workload.app.namespace.clone(),
+                watts: draws.get(&Some(*uid))?.watts,
+                way: self.way_of(one, asked.get(uid).map(Instant::elapsed))?,
+            })
+        });
+        let tenants = Vec::from_iter(tenants);
+        let unowned = draws.get(&None).map_or(0.0, |draw| draw.watts);
+        let (gone, mut calls) = (shed(limit - unowned, &tenants), Vec::new());
+        for one in &gone {
+            let Some(assigned) = self.context.ledger.head(&one.uid) else {
+                continue;
+            };
+            asked.insert(one.uid, Instant::now());
+            calls.push(match one.way {
+                Way::Stops(..) => (assigned.app, Call::Preempted(assigned.epoch)),
+                Way::Moves | Way::Stays => (assigned.app, Call::Shed),
+            });
+        }
+        let staying = tenants
+            .iter()
+            .filter(|one| gone.iter().all(|gone| gone.uid != one.uid));
+        let rest = staying.map(|one| (residents[&one.uid].workload.app.to_string(), one.watts));
+        let mut rest =
+            Vec::from_iter(rest.chain([("pods without an application".to_owned(), unowned)]));
+        rest.retain(|(_, watts)| *watts > 0.0);
+        rest.sort_by(|one, other| other.1.total_cmp(&one.1));
+        let is_above = rest.iter().map(|(_, watts)| watts).sum::<f64>() > limit + 0.5;
+        *self.shed.lock() = Shed {
+            asked,
+            rest: is_above.then_some((limit, rest)),
+        };
+        calls
+    }
+
+    /// Checks the limit until the process ends.
+    pub(crate) async fn follow_limit(self: Arc<Self>) {
+        loop {
+            sleep(INTERVAL).await;
+            let Some(limit) = self.power.limit() else {
+                continue;
+            };
+            for (app, call) in self.calls_for(limit) {
+                info!(%app, limit, "asked to leave, because the site is above its power limit");
+                let capacity = Arc::clone(&self);
+                let call = async move {
+                    capacity.call(&app, call).await;
+                };
+                (self.context.federation.catalog.tasks).spawn_once("shedding::call", call);
+            }
+        }
+    }
+
+    /// What keeps the site above its limit, and what to do.
+    pub(crate) fn power_finding(&self) -> Option<(String, String)> {
+        let (limit, rest) = self.shed.lock().rest.clone()?;
+        let (site, sum) = (
+            &self.context.federation.site,
+            rest.iter().map(|one| one.1).sum::<f64>(),
+        );
+        let named = rest.iter().take(NAMED_MAX);
+        let mut named = Vec::from_iter(named.map(|(name, watts)| format!("{name} ({watts:.0} W)")));
+        named.extend((rest.len() > NAMED_MAX).then(|| format!("{} more", rest.len() - NAMED_MAX)));
+        Some((
+            format!(
+                "{site} draws {sum:.0} W, above its power limit of {limit:.0} W. These neither stop nor move: {}",
+                named.join(", ")
+            ),
+            "raise the limit, or ask their users to move or stop them".to_owned(),
+        ))
+    }
+}

@@ -1,0 +1,253 @@
+//! What the site's applications draw, against the limit and the demand of its operator.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use krake_agent::power::{Draw, Schedule, objection};
+use krake_driver::{BackendError, PodTime, Workload};
+use krake_model::assignment::ReportedState;
+use krake_model::metric::{POWER_LIMIT, POWER_USED, POWER_WANTED};
+use krake_model::{AppUid, Resources, Timestamp};
+use krake_node_catalog::clock::now;
+use krake_savings::{Size, Watts};
+use krake_workload::jobs::{Timing, known_duration};
+use krake_workload::needs::needs_of;
+use parking_lot::Mutex;
+use serde_json::Value;
+
+use super::SiteBackend;
+use super::context::{Context, part};
+use super::outbox::Outbox;
+
+/// What the site's operator has set.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Levers {
+    /// The watts of requests.
+    pub watts: Watts,
+    /// What the applications may draw.
+    pub limit: Option<Schedule>,
+    /// What they should draw.
+    pub wanted: Option<Schedule>,
+}
+
+/// What each application draws. Pods that no application owns have no identity.
+pub(super) type Draws = BTreeMap<Option<AppUid>, Draw>;
+
+part! {
+    /// The power of the site. It is measured only while the operator sets a limit or a demand.
+    pub struct Power {
+        uses { context: Context, outbox: Outbox }
+        state {
+            levers: Mutex<Levers>,
+            /// What the pods of each backend draw.
+            drawn: Mutex<BTreeMap<String, Draws>>,
+        }
+    }
+}
+
+fn end_of(start: Timestamp, duration: Option<Duration>) -> Option<Timestamp> {
+    duration.map(|duration| start.plus_millis(duration.as_millis() as i64))
+}
+
+impl Levers {
+    const fn is_set(&self) -> bool {
+        self.limit.is_some() || self.wanted.is_some()
+    }
+
+    fn draw_of(&self, workload: &Workload, needs: &Resources) -> Draw {
+        Draw {
+            watts: self.watts.watts(&Size::of(needs, &workload.components)),
+            until: end_of(now(), known_duration(&workload.components)),
+        }
+    }
+}
+
+impl Power {
+    /// Takes the present values. Returns whether they have changed.
+    pub async fn steer(&self, levers: Levers) -> bool {
+        let before = self.levers.lock().clone();
+        for backend in self
+            .context
+            .backends
+            .iter()
+            .filter(|_| levers.is_set() && !before.is_set())
+        {
+            self.measure_with(backend, levers.watts).await;
+        }
+        let is_new = before != levers;
+        *self.levers.lock() = levers;
+        is_new
+    }
+
+    /// Reads what the pods of a backend draw. One that does not answer keeps its last numbers.
+    pub(super) async fn measure(&self, backend: &SiteBackend) {
+        let levers = self.levers.lock().clone();
+        if levers.is_set() {
+            self.measure_with(backend, levers.watts).await;
+        }
+    }
+
+    async fn measure_with(&self, backend: &SiteBackend, watts: Watts) {
+        let Ok(pods) = self.pod_times(backend).await else {
+            return;
+        };
+        let before = self.drawn.lock().get(&backend.name).cloned();
+        let (before, mut drawn) = (before.unwrap_or_default(), Draws::new());
+        for pod in pods.iter().filter(|pod| pod.to.is_none()) {
+            let until = || {
+                let assigned = self
+                    .context
+                    .ledger
+                    .get(&pod.uid.filter(|_| pod.job.is_some())?)?;
+                end_of(pod.from, known_duration(&assigned.manifests))
+            };
+            let draw = drawn.entry(pod.uid).or_insert_with(|| Draw {
+                watts: 0.0,
+                until: before.get(&pod.uid).map_or_else(until, |known| known.until),
+            });
+            draw.watts += watts.watts(&Size::of_pod(&pod.requests, &pod.devices));
+        }
+        self.drawn.lock().insert(backend.name.clone(), drawn);
+    }
+
+    /// The pods of a backend. On a backend of machines, each assigned application counts as one.
+    ///
+    /// # Errors
+    /// When the backend cannot tell now.
+    pub async fn pod_times(&self, backend: &SiteBackend) -> Result<Vec<PodTime>, BackendError> {
+        if let Some(pods) = backend.driver.pod_times().await? {
+            return Ok(pods);
+        }
+        let (catalog, own) = (
+            &self.context.federation.catalog,
+            self.context.federation.own,
+        );
+        let machines = self
+            .context
+            .ledger
+            .at(&backend.name)
+            .filter_map(|assigned| {
+                let (assign, _) = catalog.assignment_at(&assigned.app, own).ok()??;
+                let report = self
+                    .outbox
+                    .last(&(assigned.uid, backend.name.clone()), |one| {
+                        (one.state, one.ready)
+                    });
+                (report != Some((ReportedState::Failed, 0))).then_some(())?;
+                Some(PodTime {
+                    id: assigned.uid.as_uuid().as_u64_pair().1,
+                    uid: Some(assigned.uid),
+                    job: None,
+                    requests: needs_of(&assigned.manifests).ok()?.resources,
+                    devices: Vec::new(),
+                    from: assign.copy_at(own)?.since,
+                    to: None,
+                    app: assigned.app,
+                })
+            });
+        Ok(machines.collect())
+    }
+
+    /// What all applications draw or are about to. A promise and its pods count once.
+    pub(super) fn draws(&self) -> Draws {
+        let (levers, mut all) = (self.levers.lock().clone(), Draws::new());
+        for (uid, draw) in self.drawn.lock().values().flatten() {
+            let sum = all.entry(*uid).or_insert(Draw {
+                watts: 0.0,
+                ..*draw
+            });
+            sum.watts += draw.watts;
+        }
+        for backend in &self.context.backends {
+            let promised = backend.reservations.lock().promised();
+            for (workload, needs) in promised {
+                let promised = levers.draw_of(&workload, &needs);
+                let known = all.entry(Some(workload.uid)).or_insert(promised);
+                known.watts = known.watts.max(promised.watts);
+            }
+        }
+        all
+    }
+
+    /// The limit at present.
+    pub(super) fn limit(&self) -> Option<f64> {
+        Some(self.levers.lock().limit.as_ref()?.at(now()))
+    }
+
+    /// Whether others draw all that the operator wants.
+    pub(super) fn is_demand_met(&self) -> bool {
+        let wanted = self.levers.lock().wanted.as_ref().map(|one| one.at(now()));
+        wanted.is_none_or(|wanted| self.used() >= wanted)
+    }
+
+    fn used(&self) -> f64 {
+        self.draws().values().fold(0.0, |sum, one| sum + one.watts)
+    }
+
+    /// Says why new work may not start if some applications were gone.
+    pub(super) fn objection(
+        &self,
+        workload: &Workload,
+        needs: &Resources,
+    ) -> impl Fn(&[AppUid]) -> Option<String> + Send + use<> {
+        let (levers, now) = (self.levers.lock().clone(), now());
+        let known = levers.limit.clone().map(|limit| {
+            let mut others = self.draws();
+            others.remove(&Some(workload.uid));
+            (limit, others, levers.draw_of(workload, needs))
+        });
+        move |gone| {
+            let (limit, others, new) = known.as_ref()?;
+            let others = others
+                .iter()
+                .filter(|(uid, _)| uid.is_none_or(|uid| !gone.contains(&uid)));
+            objection(
+                limit,
+                &Vec::from_iter(others.map(|(_, draw)| *draw)),
+                *new,
+                now,
+            )
+        }
+    }
+
+    /// Lets a Job of an application at a backend start, unless the limit is against that.
+    pub(super) fn start_job(&self, backend: &SiteBackend, uid: AppUid, job: &Value) -> bool {
+        let levers = self.levers.lock().clone();
+        let Some(limit) = &levers.limit else {
+            return true;
+        };
+        let manifests = std::slice::from_ref(job);
+        let needs = needs_of(manifests).unwrap_or_default();
+        let new = Draw {
+            watts: levers.watts.watts(&Size::of(&needs.resources, manifests)),
+            until: end_of(now(), Timing::of(job).and_then(|one| one.duration)),
+        };
+        let mut all = self.draws();
+        let mut drawn = self.drawn.lock();
+        let own = drawn.entry(backend.name.clone()).or_default();
+        // The promise to its application is for this Job, too.
+        all.insert(Some(uid), own.get(&Some(uid)).copied().unwrap_or_default());
+        let starts = objection(limit, &Vec::from_iter(all.into_values()), new, now()).is_none();
+        if starts {
+            own.entry(Some(uid))
+                .or_insert(Draw { watts: 0.0, ..new })
+                .watts += new.watts;
+        }
+        starts
+    }
+
+    /// The metrics for the site's report.
+    pub fn metrics(&self) -> BTreeMap<String, f64> {
+        let levers = self.levers.lock().clone();
+        let at = |schedule: &Option<Schedule>| Some(schedule.as_ref()?.at(now()));
+        let all = [
+            (POWER_USED, levers.is_set().then(|| self.used())),
+            (POWER_LIMIT, at(&levers.limit)),
+            (POWER_WANTED, at(&levers.wanted)),
+        ];
+        let all = all.into_iter();
+        all.filter_map(|(name, value)| Some((name.to_owned(), value?)))
+            .collect()
+    }
+}

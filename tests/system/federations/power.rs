@@ -1,0 +1,195 @@
+//! Sites account what their pods have drawn, and steer that with two metrics.
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
+
+use std::time::{Duration, Instant};
+
+use krake_model::jobs::PREEMPTIBLE;
+use krake_tests::apps::{ctl, node, runs_only_at};
+use krake_tests::jobs::{Run, Runs, job, template};
+use krake_tests::{Testnet, succeeded, wait_for};
+use serde_json::{Value, json};
+
+use crate::sockets::at_socket;
+
+const SOON: Duration = Duration::from_secs(90);
+const LONG: Duration = Duration::from_secs(3600);
+/// Each pod requests this, and no memory. That is 20 W.
+const CPU_MILLIS: u64 = 4000;
+
+/// An application with two pods.
+fn service(name: &str, migration: &Value) -> Value {
+    let pod = template("default", name, CPU_MILLIS);
+    let web = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name},
+        "spec": {"replicas": 2, "selector": {"matchLabels": pod["metadata"]["labels"]}, "template": pod}});
+    json!({"apiVersion": "krake.dev/v1", "kind": "Application", "metadata": {"name": name},
+        "spec": {"source": {"manifests": [web]}, "migration": migration}})
+}
+
+fn submit(net: &Testnet, name: &str, count: usize, time: Duration) {
+    let jobs = (0..count).map(|at| {
+        let mut job = job("lab", &format!("{name}-{at}"), CPU_MILLIS, time);
+        job["metadata"]["annotations"][PREEMPTIBLE] = "true".into();
+        job
+    });
+    jobs.for_each(|job| drop(succeeded(&node(net).apply(&job))));
+}
+
+fn running(runs: &Runs, site: &str) -> Vec<Run> {
+    let all = runs.all().into_iter();
+    Vec::from_iter(all.filter(|run| run.site == site && run.end.is_none()))
+}
+
+fn until(what: &str, holds: impl Fn() -> bool) {
+    wait_for(what, SOON, || holds().then_some(()));
+}
+
+/// Sets a metric in watts, and waits until all owners can know it.
+fn steer(net: &Testnet, site: &str, lever: &str, watts: f64) {
+    net.run(&["chaos", "metric", site, &format!("power_{lever}={watts}")]);
+    until("all nodes have the value", || {
+        net.sites().iter().all(|node| {
+            let shown = node.get(&["sites", site]).unwrap_or_default();
+            shown["status"]["metrics"][format!("power.{lever}")] == watts
+        })
+    });
+}
+
+#[test]
+fn a_limit_stops_jobs_then_moves_services_and_a_demand_draws_jobs() {
+    let net = Testnet::small(&["--sites", "3", "--set", "defaults.overlap=1s"]);
+    let runs = Runs::record(&net);
+    for (name, moves) in [("web", true), ("fixed", false)] {
+        succeeded(&node(&net).apply(&service(name, &json!({"enabled": moves}))));
+        runs_only_at(&net, name, "stockholm");
+    }
+    steer(&net, "stockholm", "limit", 150.0);
+    steer(&net, "dresden", "wanted", 50.0);
+    submit(&net, "a", 10, LONG);
+    let counts = || ["stockholm", "dresden", "paris"].map(|site| running(&runs, site).len());
+    until("all Jobs run", || counts().iter().sum::<usize>() == 14);
+    assert_eq!(counts(), [7, 3, 4]);
+    let drawn = &running(&runs, "dresden")[0].name;
+    let why = succeeded(&ctl(&net, &format!("why job {drawn} -n lab --details")));
+    assert!(why.contains("DEMAND"), "{why}");
+
+    steer(&net, "stockholm", "limit", 100.0);
+    until("two Jobs have given way", || counts() == [5, 3, 6]);
+    steer(&net, "stockholm", "limit", 10.0);
+    until("only one application is left", || counts() == [2, 3, 9]);
+    let doctor = wait_for("doctor names it", SOON, || {
+        let said = String::from_utf8(ctl(&net, "doctor").stdout).unwrap();
+        let said = Vec::from_iter(said.split_whitespace()).join(" ");
+        said.contains("neither stop nor move: default/fixed (40 W)")
+            .then_some(said)
+    });
+    assert!(doctor.contains("power limit of 10 W"), "{doctor}");
+    assert_eq!(runs.all().len(), 14 + 3 + 2, "nothing has left twice");
+
+    let mut newer = service("fixed", &json!({"enabled": false}));
+    newer["spec"]["source"]["manifests"][0]["spec"]["replicas"] = 3.into();
+    succeeded(&node(&net).apply(&newer));
+    until("a rollout is not blocked", || counts()[0] == 3);
+}
+
+#[test]
+fn the_report_agrees_with_the_pods_across_a_move_and_a_crash() {
+    let settings = ["--set=testnet.hour=1m", "--set=defaults.overlap=1s"];
+    let net = Testnet::small(&[&["--sites", "3"], &settings[..]].concat());
+    let report = |query: &str| -> Option<Value> {
+        serde_json::from_slice(
+            &net.site("dresden")
+                .raw(&format!("/v1/report{query}"))
+                .stdout,
+        )
+        .ok()
+    };
+    for site in net.sites() {
+        until("each site accounts", || {
+            report(&format!("/sites/{}", site.name))
+                .is_some_and(|it| it["metrics"]["pue"].is_array())
+        });
+    }
+    let runs = Runs::record(&net);
+    succeeded(&node(&net).apply(&service("web", &json!({}))));
+    runs_only_at(&net, "web", "stockholm");
+    submit(&net, "a", 24, Duration::from_secs(8));
+    runs.until(24, SOON, |run| run.namespace == "lab");
+    net.run(&["chaos", "kill", "paris", "--node-only"]);
+    until("the Jobs end while the node is down", || {
+        running(&runs, "paris").is_empty()
+    });
+    net.run(&["chaos", "restart", "paris"]);
+    succeeded(&ctl(&net, "move web --to paris --wait"));
+    runs_only_at(&net, "web", "paris");
+    node(&net).delete(&["applications", "web"]);
+    until("all pods have ended", || {
+        runs.all().iter().all(|run| run.end.is_some())
+    });
+
+    let pue = |site: &str| match site {
+        "dresden" => 1.18,
+        "stockholm" => 1.15,
+        _ => 1.27,
+    };
+    // A minute counts as an hour.
+    let hours = |run: &Run| (run.end.unwrap_or_else(Instant::now) - run.start).as_secs_f64() / 60.0;
+    for (name, namespace) in [("default/web", "default"), ("lab/objects", "lab")] {
+        let own = Vec::from_iter(
+            runs.all()
+                .into_iter()
+                .filter(|run| run.namespace == namespace),
+        );
+        let cores: f64 = own.iter().map(|run| 4.0 * hours(run)).sum();
+        let energy: f64 = own
+            .iter()
+            .map(|run| 0.02 * pue(&run.site) * hours(run))
+            .sum();
+        let begun = Instant::now();
+        wait_for("the report agrees", 2 * SOON, || {
+            let report = report("")?;
+            let group = report["groups"]
+                .as_array()?
+                .iter()
+                .find(|one| one["name"] == name)?;
+            let agrees =
+                |value: &Value, sum: f64| (value.as_f64().unwrap() / sum - 1.0).abs() < 0.05;
+            let agrees =
+                agrees(&group["coreHours"], cores) && agrees(&group["actual"]["energyKwh"], energy);
+            assert!(
+                agrees || begun.elapsed() < SOON / 3,
+                "{cores} core-hours and {energy} kWh: {group}"
+            );
+            agrees.then_some(())
+        });
+    }
+    let whole = report("").unwrap();
+    assert_eq!(
+        (whole["tooSmall"][0].as_str(), &whole["total"]["moves"]),
+        (Some("stockholm"), &json!(1))
+    );
+
+    succeeded(&ctl(&net, "operators limit"));
+    let own = succeeded(&at_socket(
+        net.site("paris"),
+        "report --by namespace -o csv",
+    ));
+    assert!(
+        own.contains("\nlab,") && own.contains(",core_hours,"),
+        "{own}"
+    );
+}
+
+#[test]
+fn an_application_that_only_one_site_can_run_saves_and_loses_nothing() {
+    let net = Testnet::small(&["--set=testnet.hour=2s", "--sites", "5"]);
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/gpu.yaml");
+    succeeded(&net.krakectl(&["apply", "-f", file, "--wait"]));
+    let total = wait_for("it is accounted", SOON, || {
+        let report: Value =
+            serde_json::from_slice(&ctl(&net, "report --site warsaw -o json").stdout).ok()?;
+        (report["total"]["gpuHours"].as_f64()? > 0.5).then(|| report["total"].clone())
+    });
+    for baseline in ["average", "first", "best"] {
+        assert_eq!(total["baselines"][baseline], total["actual"], "{baseline}");
+    }
+}

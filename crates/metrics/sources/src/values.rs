@@ -40,6 +40,18 @@ struct Entry {
     future: Vec<(Timestamp, f64)>,
 }
 
+impl Entry {
+    /// Takes the latest step of the future that has begun. Returns whether there is one.
+    fn advance(&mut self, now: Timestamp) -> bool {
+        let begun = self.future.partition_point(|(from, _)| *from <= now);
+        let Some((from, value)) = self.future.drain(..begun).next_back() else {
+            return false;
+        };
+        (self.value, self.measured_at) = (Some(value), Some(from));
+        true
+    }
+}
+
 /// How a source answered last.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SourceState {
@@ -177,9 +189,13 @@ impl Values {
         Ok(())
     }
 
-    /// Takes the answers of a source. A failed one leaves the last value with its time and its
-    /// future.
+    /// Takes the answers of a source. After a failed one, the value follows the future that the
+    /// source has given before. The last value stays, with its time.
     pub fn take(&mut self, source: &str, answers: Answers) -> News {
+        self.take_at(source, answers, crate::now())
+    }
+
+    fn take_at(&mut self, source: &str, answers: Answers, now: Timestamp) -> News {
         let mut news = News::default();
         // A request may end just after another configuration has removed its source.
         let Some(state) = self.sources.get_mut(source) else {
@@ -221,7 +237,7 @@ impl Values {
                 Err(problem) => {
                     let problem = limited(problem);
                     if entry.origin != Origin::Pushed {
-                        news.is_urgent |= entry.problem.is_empty();
+                        news.is_urgent |= entry.advance(now) || entry.problem.is_empty();
                         entry.problem.clone_from(&problem);
                     }
                     problems.insert(name, problem);
@@ -387,13 +403,39 @@ mod tests {
             }
             assert_eq!(values.take("grid", answers).is_urgent, is_urgent);
         }
-        values.take("grid", failed("carbon", "no answer"));
+        values.take_at("grid", failed("carbon", "no answer"), after(1));
         let kept = BTreeMap::from([("carbon".to_owned(), vec![(after(900), 100.0)])]);
         assert_eq!(values.futures(), kept);
         values
             .push(configured(&[("carbon", 5.0)]), after(1))
             .unwrap();
         assert_eq!(values.futures(), BTreeMap::new());
+    }
+
+    #[test]
+    fn the_value_of_a_failing_source_follows_its_future() {
+        let mut values = Values::default();
+        values.configure(configured(&[]), &[source("grid", &["price"])], NOON);
+        let mut answers = measured("price", 0.1, NOON);
+        for measured in answers.values_mut().flatten() {
+            measured.future = vec![(after(900), 0.2), (after(1800), 0.3), (after(2700), 0.4)];
+        }
+        values.take("grid", answers);
+        for (now, is_urgent, price, since) in [
+            (899, true, 0.1, 0),
+            (900, true, 0.2, 900),
+            (901, false, 0.2, 900),
+            (9000, true, 0.4, 2700),
+            (90_000, false, 0.4, 2700),
+        ] {
+            let news = values.take_at("grid", failed("price", "no answer"), after(now));
+            assert_eq!(
+                (news.is_urgent, values.metrics()["price"]),
+                (is_urgent, price)
+            );
+            let expected = reading(Some(after(since)), "grid", "no answer");
+            assert_eq!(values.readings()["price"], expected);
+        }
     }
 
     #[test]

@@ -138,11 +138,13 @@ fn current(
         (Ok(one), Some(Err(problem))) | (Err(problem), Some(Ok(one))) => (one, Some(problem)),
         (found, _) => (found?, None),
     };
-    let mut entries = Vec::new();
+    let (mut entries, mut gaps) = (Vec::new(), Vec::new());
     for (value, time) in found.iter().zip(at?) {
         // Lists have gaps where nothing was measured yet.
         if !value.is_null() || found.len() == 1 {
             entries.push((time_of(time)?, *value));
+        } else {
+            gaps.extend(time_of(time));
         }
     }
     entries.sort_by(|one, other| one.0.total_cmp(&other.0));
@@ -154,9 +156,22 @@ fn current(
     if count > 1 {
         return Err(several(count, values));
     }
-    // An entry holds until the next one begins, however long that is.
+    // An entry of a schedule holds until the next one begins, however long that is. In a series
+    // it ages from the start of a gap: a null, or an entry that is missing after regular steps.
+    if let [.., (a, _), (b, _), (c, _), (d, _)] = entries[..begun]
+        && [c - b, d - c] == [b - a; 2]
+    {
+        gaps.push(d + (d - c));
+    }
+    let holds_until = gaps
+        .into_iter()
+        .filter(|gap| *gap > time)
+        .fold(now, f64::min);
     let has_next = (1..entries.len()).contains(&begun);
-    let mut sample = Sample::at(value_of(value)?, Some(if has_next { now } else { time }));
+    let mut sample = Sample::at(
+        value_of(value)?,
+        Some(if has_next { holds_until } else { time }),
+    );
     // A flaw in the future ends it there, and does not cost the site its present value.
     let later = entries[begun.max(1)..].chunk_by(|one, other| one.0 == other.0);
     let steps = later.map_while(|same_time| match same_time {
@@ -286,6 +301,19 @@ mod tests {
         }
         let uneven = find(r#"{"v":[1,2],"t":[5]}"#, "v", Some("t")).unwrap_err();
         assert!(uneven.contains("one time for each value"), "{uneven}");
+    }
+
+    #[test]
+    fn a_value_ages_in_a_gap_of_a_series_but_not_in_a_schedule() {
+        let age = |values: &str, hours: [f64; 5]| {
+            let times = hours.map(|hour| NOW + hour * 3600.0);
+            let list = format!(r#"{{"v":{values},"t":{times:?}}}"#);
+            (NOW - find(&list, "v", Some("t")).unwrap().1.unwrap()) / 3600.0
+        };
+        assert_eq!(age("[1,2,null,null,5]", [-9., -8., -7., -6., 20.]), 7.0);
+        assert_eq!(age("[1,2,3,4,5]", [-11., -10., -9., -8., 20.]), 7.0);
+        assert_eq!(age("[1,2,3,4,5]", [-3.5, -2.5, -1.5, -0.5, 0.5]), 0.0);
+        assert_eq!(age("[1,2,3,4,5]", [-32., -24., -20., -8., 4.]), 0.0);
     }
 
     #[test]

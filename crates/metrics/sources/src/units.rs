@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use krake_model::MetricDefinition;
+use krake_model::legacy::TOO_OLD;
 use krake_model::metric::MetricSpec;
 
 use crate::ask::Measured;
@@ -108,7 +109,7 @@ pub fn check_allowed(
 }
 
 /// Applies [`believe`] and [`check_allowed`] to the value of a source and to its future. The future
-/// ends before the first step that is refused.
+/// ends before the first step that is refused. A value beyond its metric's `maxAge` gets a warning.
 ///
 /// # Errors
 /// When the value itself is refused.
@@ -130,6 +131,15 @@ pub fn accept(
     measured.future = steps
         .map_while(|(from, value)| Some((from, counted(value, &mut proven.clone()).ok()?)))
         .collect();
+    let metric = name.rsplit_once('/').map_or(name, |(_, metric)| metric);
+    let age = u128::from(crate::now().millis_since(measured.at));
+    if let Some(max_age) = specs.get(metric).and_then(|spec| spec.max_age.as_deref())
+        && humantime::parse_duration(max_age).is_ok_and(|limit| age > limit.as_millis())
+        && !measured.is_too_old
+    {
+        measured.is_too_old = true;
+        measured.warning = Some(format!("{TOO_OLD}: the metric's maxAge is {max_age}"));
+    }
     Ok(measured)
 }
 
@@ -172,6 +182,30 @@ mod tests {
         assert_eq!(future(0.1), [0.2, 74.0, 0.0]);
         // A value of zero does not prove the unit.
         assert_eq!(future(0.0), [0.2]);
+    }
+
+    #[test]
+    fn a_value_that_placement_drops_for_its_age_has_a_warning() {
+        let definitions = default_definitions();
+        let spec = MetricSpec {
+            max_age: Some("6h".to_owned()),
+            ..MetricSpec::default()
+        };
+        let specs = BTreeMap::from([("carbon".to_owned(), spec)]);
+        let warning = |hours: i64| {
+            let measured = Measured {
+                value: 300.0,
+                at: crate::now().plus_millis(-hours * 3_600_000),
+                warning: None,
+                is_too_old: false,
+                future: Vec::new(),
+            };
+            let believed = &mut BTreeSet::new();
+            let accepted = accept("east/carbon", measured, &definitions, &specs, believed).unwrap();
+            accepted.warning.filter(|_| accepted.is_too_old)
+        };
+        assert_eq!(warning(5), None);
+        assert!(warning(8).unwrap().ends_with("maxAge is 6h"));
     }
 
     #[test]

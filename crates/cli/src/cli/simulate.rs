@@ -34,7 +34,7 @@ pub struct SimulateArgs {
 }
 
 pub async fn run(session: &Session, arguments: &SimulateArgs) -> Outcome {
-    if arguments.replay.trace.is_some() {
+    if !arguments.replay.trace.is_empty() {
         let namespace = session.namespace_fixed.then_some(&*session.namespace);
         let output = &arguments.format.output;
         return trace::run(

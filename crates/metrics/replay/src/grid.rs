@@ -22,14 +22,21 @@ use crate::{HOUR, Replay};
 /// The longest period: ten years. A longer one is a wrong date.
 const HOURS_PLAYED_MAX: i64 = 10 * 366 * 24;
 
-/// The mean of each metric in each hour. There is none before the first row.
+/// The metrics of a grid. They change all the time, so an old value says nothing.
+const OF_GRID: [&str; 2] = ["carbon", "price"];
+/// The minutes for which their values count when they are overdue: the default `maxAge`.
+const AGE_MAX: i64 = 6 * 60;
+
+/// The mean of each metric in each hour. There is none before the first row, and in long gaps.
 type Hourly = BTreeMap<String, Vec<Option<f64>>>;
+
+/// A site's whole capacity, its values that the table lacks, and those that the table has.
+type Recorded = (Resources, BTreeMap<String, f64>, Hourly);
 
 /// The sites at one hour.
 pub(crate) struct Grid {
     sites: Vec<SiteState>,
-    /// For each site: its whole room, its values that the table lacks, and those that it has.
-    recorded: Vec<(Resources, BTreeMap<String, f64>, Hourly)>,
+    recorded: Vec<Recorded>,
     definitions: Arc<Definitions>,
     geography: Geography,
     /// The first hour and the one after the last, counted from 1970.
@@ -37,26 +44,37 @@ pub(crate) struct Grid {
     now: Timestamp,
 }
 
-/// The means of full hours. A value applies until the next one.
-fn hourly(steps: &BTreeMap<i64, f64>, (first, end): (i64, i64)) -> Vec<Option<f64>> {
-    let mut steps = steps.iter().peekable();
-    let mut value = None;
-    let mean = |hour: i64| {
-        let (mut sum, mut minutes, mut done) = (0.0, 0.0, hour * 60);
-        loop {
-            let next = steps.next_if(|(minute, _)| **minute < (hour + 1) * 60);
-            let until = next.map_or((hour + 1) * 60, |(minute, _)| *minute);
-            if let Some(value) = value {
-                sum += value * (until - done) as f64;
-                minutes += (until - done) as f64;
-            }
-            let Some((_, next)) = next else {
-                return value.map(|_| sum / minutes);
-            };
-            (done, value) = (until, Some(*next));
+/// How many minutes a value of a grid applies if no other follows: for the usual step of its series,
+/// and then as long as a node would count it. A single value is a constant.
+fn lifetime(metric: &str, steps: &BTreeMap<i64, f64>) -> Option<i64> {
+    let pairs = steps.keys().zip(steps.keys().skip(1));
+    let mut lengths = Vec::from_iter(pairs.map(|(from, to)| to - from));
+    lengths.sort_unstable();
+    let usual = *lengths.get(lengths.len().saturating_sub(1) / 2)?;
+    // Months differ in their lengths.
+    OF_GRID
+        .contains(&metric)
+        .then_some(usual + AGE_MAX.max(usual / 8))
+}
+
+/// The means of full hours. A value applies until the next one, or for its `lifetime`.
+fn hourly(
+    steps: &BTreeMap<i64, f64>,
+    lifetime: Option<i64>,
+    (first, end): (i64, i64),
+) -> Vec<Option<f64>> {
+    let mut sums = vec![(0.0, 0.0); (end - first) as usize];
+    let nexts = steps.keys().skip(1).copied().chain([end * 60]);
+    for ((from, value), next) in steps.iter().zip(nexts) {
+        let until = lifetime.map_or(next, |lifetime| next.min(from + lifetime));
+        for hour in from.div_euclid(60)..=(until - 1).div_euclid(60) {
+            let minutes = (until.min(hour * 60 + 60) - (hour * 60).max(*from)) as f64;
+            let sum = &mut sums[(hour - first) as usize];
+            *sum = (sum.0 + value * minutes, sum.1 + minutes);
         }
-    };
-    (first..end).map(mean).collect()
+    }
+    let mean = |(sum, minutes): (f64, f64)| (minutes > 0.0).then(|| sum / minutes);
+    sums.into_iter().map(mean).collect()
 }
 
 /// The sites that the table has values for. `notes` gets what is left out.
@@ -80,12 +98,17 @@ fn sites_of<'a>(replay: &'a Replay, apps: &[Played], notes: &mut Vec<String>) ->
 
 /// Refuses values in another unit, which would all count as the worst or the best.
 fn check_units(replay: &Replay, notes: &mut Vec<String>) -> anyhow::Result<()> {
-    let mut values = BTreeMap::<&String, Vec<f64>>::new();
-    for (metric, steps) in replay.table.zones().flat_map(|(_, series)| series) {
-        values.entry(metric).or_default().extend(steps.values());
+    let mut metrics = BTreeMap::<&String, Vec<_>>::new();
+    for (zone, series) in replay.table.zones() {
+        for (metric, steps) in series {
+            metrics
+                .entry(metric)
+                .or_default()
+                .push((zone.to_uppercase(), steps));
+        }
     }
     let mut has_metric = false;
-    for (metric, values) in values {
+    for (metric, zones) in metrics {
         let definitions = &replay.definitions;
         let Some(definition) = definitions.get(metric) else {
             notes.push(format!(
@@ -99,21 +122,65 @@ fn check_units(replay: &Replay, notes: &mut Vec<String>) -> anyhow::Result<()> {
         }
         has_metric = true;
         let is_far = |value: &&f64| !(-3.0..=4.0).contains(&definition.position(**value));
-        let far: Vec<&f64> = values.iter().filter(is_far).collect();
-        ensure!(
-            far.len() * 2 <= values.len(),
-            "most values of {metric}, such as {}, are far outside its range of {} to {}: write them in {}",
-            far[0],
-            definition.min,
-            definition.max,
-            definition.unit
-        );
+        let (min, max, unit) = (definition.min, definition.max, &definition.unit);
+        for (zone, steps) in zones {
+            let far: Vec<&f64> = steps.values().filter(is_far).collect();
+            let Some(example) = far.first() else {
+                continue;
+            };
+            let found = format!(
+                "{} of {} values of {metric} in {zone}, such as {example}, are far outside its range of {min} to {max}",
+                far.len(),
+                steps.len()
+            );
+            ensure!(
+                far.len() * 2 <= steps.len(),
+                "{found}: name their unit in the header, as in `price [EUR/MWh]`, or write them in {unit}"
+            );
+            notes.push(format!("warning: {found}: check that they are in {unit}"));
+        }
     }
     ensure!(
         has_metric,
         "no column of the file is a metric, such as `carbon` or `price`"
     );
     Ok(())
+}
+
+/// Warns of zones that lack values which other zones or hours have. `first` is the first hour.
+fn gaps(sites: &[Site], recorded: &[Recorded], first: i64) -> BTreeSet<String> {
+    let mut warnings = BTreeSet::new();
+    for metric in OF_GRID {
+        let counts = sites.iter().filter_map(|site| site.series.get(metric));
+        let Some(most) = counts.map(BTreeMap::len).max() else {
+            continue;
+        };
+        let mut without = BTreeSet::new();
+        for (site, (_, constant, series)) in sites.iter().zip(recorded) {
+            let zone = site.zone.to_uppercase();
+            let Some(means) = series.get(metric) else {
+                without.extend((!constant.contains_key(metric)).then_some(zone));
+                continue;
+            };
+            if most > 1 && site.series[metric].len() == 1 {
+                warnings.insert(format!(
+                    "warning: {zone} has one {metric}, which applies until the end: check the zone's name"
+                ));
+            } else if let Some(at) = means.iter().position(Option::is_none) {
+                warnings.insert(format!(
+                    "warning: {zone} has no {metric} in {} of {} hours, first at {}. Placement counts it as missing then",
+                    means.iter().filter(|mean| mean.is_none()).count(),
+                    means.len(),
+                    Timestamp::from_millis((first + at as i64) * HOUR).to_seconds_string()
+                ));
+            }
+        }
+        if !without.is_empty() {
+            let zones = Vec::from_iter(without).join(", ");
+            warnings.insert(format!("warning: there is no {metric} for {zones}"));
+        }
+    }
+    warnings
 }
 
 impl Grid {
@@ -144,7 +211,9 @@ impl Grid {
         let recorded = sites.iter().map(|site| {
             let series = site.series.iter();
             let series = series.filter(|(metric, _)| definitions.contains_key(*metric));
-            let series = series.map(|(metric, steps)| (metric.clone(), hourly(steps, span)));
+            let series = series.map(|(metric, steps)| {
+                (metric.clone(), hourly(steps, lifetime(metric, steps), span))
+            });
             let series: Hourly = series.collect();
             let mut constant = BTreeMap::clone(&site.state.metrics);
             constant.retain(|metric, _| {
@@ -152,10 +221,12 @@ impl Grid {
             });
             (site.state.free, constant, series)
         });
+        let recorded = Vec::from_iter(recorded);
+        notes.extend(gaps(&sites, &recorded, span.0));
         let positions = sites.iter();
         let positions = positions.filter_map(|site| Some((site.state.target.node, site.position?)));
         Ok(Self {
-            recorded: recorded.collect(),
+            recorded,
             geography: Geography {
                 positions: positions.collect(),
                 rtts_micros: Arc::default(),
@@ -293,7 +364,7 @@ mod tests {
     fn an_hour_has_the_mean_of_its_rows_and_a_gap_has_the_last_value() {
         let steps = [(90, 4.0), (120, 10.0), (165, 2.0)].into();
         assert_eq!(
-            hourly(&steps, (0, 4)),
+            hourly(&steps, None, (0, 4)),
             [None, Some(4.0), Some(8.0), Some(2.0)]
         );
     }

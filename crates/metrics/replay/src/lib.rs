@@ -21,7 +21,7 @@ use serde_json::Value;
 
 use self::apps::{Accounts, Played};
 use self::grid::Grid;
-pub use self::table::{Series, Table, Times};
+pub use self::table::{Hints, Series, Table, Times};
 
 /// The length of an hour in milliseconds.
 const HOUR: i64 = 3_600_000;
@@ -67,7 +67,7 @@ impl Replay {
         for (number, (key, spec)) in self.apps.iter().enumerate() {
             apps.push(Played::new(self, number, key, spec)?);
         }
-        let mut notes = self.table.doubts();
+        let mut notes = Vec::new();
         let mut grid = Grid::new(self, &apps, &mut notes)?;
         for metric in self.known.keys() {
             if !self.definitions.contains_key(metric) {

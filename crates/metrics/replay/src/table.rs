@@ -1,82 +1,138 @@
-//! Reads recorded metrics from a CSV file, as scripts and spreadsheets write it.
+//! Reads recorded metrics from CSV files, as scripts, spreadsheets and the providers of grid data
+//! write them.
 
+mod header;
 mod times;
+mod zones;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use csv::{ReaderBuilder, StringRecord, Trim};
+use jiff::tz::TimeZone;
+use krake_model::Timestamp;
 use krake_model::metric::default_definitions;
 
+use self::header::{Column, Header};
 pub use self::times::Times;
+use self::times::{Clock, DAY, is_range};
 
-/// Names of the column with the time.
-const TIME: &[&str] = &["hour", "time", "datetime", "timestamp"];
-/// Names of the column with the site.
-const SITE: &[&str] = &["site", "zone"];
+/// What exports write where they have no value.
+const MISSING: [&str; 5] = ["", "-", "–", "n/e", "n/a"];
 
 /// The values of one site by metric and by minute: of the day, or since 1970.
 pub type Series = BTreeMap<String, BTreeMap<i64, f64>>;
 
-/// The rows of a file, by the text in the column `site` in lower case.
+/// The values of one or more files, by their site or zone in lower case.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Table {
     series: BTreeMap<String, Series>,
-    /// The columns that have text and no number.
-    remarks: Vec<String>,
+    /// The columns that have text and no number, or that are not the best one for any metric.
+    unused: BTreeSet<String>,
 }
 
-/// Which column has what.
-struct Header {
-    time: usize,
-    /// The column with the dates, if they are apart from the times.
-    date: Option<usize>,
-    site: usize,
+/// What the user says about a file. A zone or a time zone that the file names counts instead.
+#[derive(Debug, Clone, Default)]
+pub struct Hints {
+    /// The zone of all values.
+    pub zone: Option<String>,
+    /// The time zone of times without an offset. The default is UTC.
+    pub time_zone: Option<TimeZone>,
+    /// Columns are left out if their names contain one of these texts.
+    pub skipped: Vec<String>,
+}
+
+/// Reads the rows under one header.
+struct Reader {
+    header: Header,
+    columns: Vec<Column>,
+    clock: Clock,
     times: Times,
-    names: Vec<String>,
     has_decimal_commas: bool,
+    table: Table,
+}
+
+fn is_missing(cell: &str) -> bool {
+    MISSING.iter().any(|one| one.eq_ignore_ascii_case(cell))
+}
+
+fn starts_as_number(cell: &str) -> bool {
+    cell.starts_with(|c: char| c.is_ascii_digit() || "+-−.".contains(c))
+}
+
+/// Reads `0.14`, `0,14`, `1.234,5` or `1,234.5`.
+fn number(cell: &str, has_decimal_commas: bool) -> Option<f64> {
+    let mut plain = cell.replacen('−', "-", 1);
+    match (plain.find(','), plain.find('.')) {
+        (Some(comma), Some(point)) if comma.abs_diff(point) == 4 => {
+            plain.remove(comma.min(point));
+        }
+        // Between commas, `"1,234"` can also be a thousand.
+        (Some(comma), _) if !has_decimal_commas && plain.len() == comma + 4 => return None,
+        _ => {}
+    }
+    let number = plain.replacen(',', ".", 1).parse::<f64>().ok();
+    number.filter(|number| number.is_finite())
+}
+
+fn time_text(minute: i64) -> String {
+    Timestamp::from_millis(minute * 60_000).to_seconds_string()
+}
+
+fn line_of(row: &StringRecord) -> String {
+    format!("line {}", row.position().map_or(0, csv::Position::line))
 }
 
 impl Table {
-    /// Reads the text of a file. Lines before the header, empty rows and comments are skipped.
+    /// Reads the text of one file, without hints.
     ///
     /// # Errors
     /// What is wrong, with its line.
     pub fn read(text: &str, times: Times) -> anyhow::Result<Self> {
+        let mut table = Self::default();
+        table.add(text, times, &Hints::default())?;
+        Ok(table)
+    }
+
+    /// Adds the text of a file, and says how it was understood: a line for each header in it. Lines
+    /// before the first header, empty rows and comments are skipped.
+    ///
+    /// # Errors
+    /// What is wrong, with its line.
+    pub fn add(&mut self, text: &str, times: Times, hints: &Hints) -> anyhow::Result<Vec<String>> {
+        // Each of several joined files may begin with a byte order mark. With CRLF, the CSV reader
+        // would give each row the number of the line before it.
+        let text = text.replace('\u{feff}', "").replace("\r\n", "\n");
         for delimiter in *b",;\t" {
             let mut reader = ReaderBuilder::new();
             reader.delimiter(delimiter).comment(Some(b'#'));
             reader.has_headers(false).flexible(true).trim(Trim::All);
-            let mut rows = reader.from_reader(text.as_bytes()).into_records().flatten();
-            let Some(header) = rows.find_map(|row| Header::of(&row, delimiter, times)) else {
-                continue;
-            };
-            let mut table = Self::default();
-            let rows: Vec<StringRecord> = rows
-                .filter(|row| row.iter().any(|cell| !cell.is_empty()))
-                .collect();
-            for (column, name) in header.names.iter().enumerate() {
-                let cells = rows.iter().filter_map(|row| row.get(column));
-                let mut cells = cells.filter(|cell| !cell.is_empty()).peekable();
-                // A metric with its unit in each cell is a mistake, and is named as one.
-                let is_text = |cell: &str| {
-                    !cell.starts_with(|c: char| c.is_ascii_digit() || "+-.".contains(c))
-                };
-                let is_other =
-                    header.has_values(column) && !default_definitions().contains_key(name);
-                if is_other && !name.is_empty() && cells.peek().is_some() && cells.all(is_text) {
-                    table.remarks.push(name.clone());
+            let rows = reader.from_reader(text.as_bytes()).into_records().flatten();
+            let rows = Vec::from_iter(rows.filter(|row| row.iter().any(|cell| !cell.is_empty())));
+            let mut headers = Vec::new();
+            for (at, row) in rows.iter().enumerate() {
+                if row.len() > 1 && (headers.is_empty() || !row.iter().any(starts_as_number)) {
+                    headers.extend(Header::of(row, rows.get(at + 1)).map(|header| (at, header)));
                 }
             }
-            for row in rows {
-                let line = row.position().map_or(0, csv::Position::line);
-                let added = table.add(&header, &row);
-                added.with_context(|| format!("line {line}"))?;
+            if headers.is_empty() {
+                continue;
             }
-            if table.series.is_empty() {
-                bail!("it has no values: {}", times.form());
+            let ends = headers.iter().skip(1).map(|(at, _)| *at);
+            let ends = Vec::from_iter(ends.chain([rows.len()]));
+            let mut understood = Vec::new();
+            for ((at, header), end) in headers.into_iter().zip(ends) {
+                let first = at + 1 + usize::from(header.has_units_below);
+                let rows = rows.get(first..end).unwrap_or_default();
+                let mut reader = Reader::new(header, rows, delimiter, times, hints)?;
+                for row in rows {
+                    reader.add(row).with_context(|| line_of(row))?;
+                }
+                understood.extend(reader.understood());
+                self.merge(reader.table)?;
             }
-            return Ok(table);
+            ensure!(!understood.is_empty(), "it has no values: {}", times.form());
+            return Ok(understood);
         }
         bail!(
             "it has no columns for the time and the site: {}",
@@ -84,38 +140,24 @@ impl Table {
         )
     }
 
-    fn add(&mut self, header: &Header, row: &StringRecord) -> anyhow::Result<()> {
-        let time = row.get(header.time).unwrap_or_default();
-        let date = header.date.and_then(|column| row.get(column));
-        let minute = header.times.minute(date, time)?;
-        let site = row.get(header.site).filter(|site| !site.is_empty());
-        let site = site.context("the site is missing")?;
-        let cells = row.iter().enumerate();
-        let cells = cells.filter(|(column, _)| header.has_values(*column));
-        for (column, cell) in cells.filter(|(_, cell)| !cell.is_empty()) {
-            let metric = header.names.get(column).filter(|name| !name.is_empty());
-            let metric = metric.with_context(|| {
-                format!("`{cell}` is in a column without a name; decimal commas need `;` between the columns")
-            })?;
-            if self.remarks.contains(metric) {
-                continue;
-            }
-            let plain = cell.replacen('−', "-", 1);
-            let number = match header.has_decimal_commas {
-                true => plain.replacen(',', ".", 1).parse::<f64>(),
-                false => plain.parse(),
-            };
-            let number = number.ok().filter(|number| number.is_finite());
-            let number = number.with_context(|| {
-                format!("{metric} is `{cell}`: write a number without a unit, such as 0.14")
-            })?;
-            let series = self.series.entry(site.to_lowercase()).or_default();
-            let values = series.entry(metric.clone()).or_default();
-            if values.insert(minute, number).is_some() {
-                bail!(
-                    "{site} has a second {metric} at {time}: {}",
-                    header.times.if_twice()
-                );
+    /// Adds the values of another table. The two may overlap where they agree.
+    fn merge(&mut self, other: Self) -> anyhow::Result<()> {
+        self.unused.extend(other.unused);
+        let name = |zone: String| self.name_of(&zone).cloned().unwrap_or(zone);
+        let named = other.series.into_iter();
+        for (zone, series) in Vec::from_iter(named.map(|(zone, series)| (name(zone), series))) {
+            let known = self.series.entry(zone.clone()).or_default();
+            for (metric, values) in series {
+                let known = known.entry(metric.clone()).or_default();
+                for (minute, value) in values {
+                    let before = known.insert(minute, value).unwrap_or(value);
+                    ensure!(
+                        (before - value).abs() < 1e-9,
+                        "{} has the {metric} {value} at {}, and {before} in an earlier file: remove one",
+                        zone.to_uppercase(),
+                        time_text(minute)
+                    );
+                }
             }
         }
         Ok(())
@@ -123,38 +165,30 @@ impl Table {
 
     /// Says which rows and columns are not played. `is_known` gets each zone in lower case.
     pub fn left_out(&self, is_known: impl Fn(&str) -> bool) -> Vec<String> {
-        let unknown = self.series.keys().filter(|name| !is_known(name));
+        let is_used =
+            |name: &str| is_known(name) || zones::alias(name).is_some_and(|n| is_known(&n));
+        let unknown = self.series.keys().filter(|name| !is_used(name));
         let rows = unknown.map(|name| {
             format!(
                 "the rows of `{}`, because no site has this name, grid zone or country",
                 name.to_uppercase()
             )
         });
-        let columns = self
-            .remarks
-            .iter()
-            .map(|name| format!("the column `{name}`, because it has no numbers"));
+        let names = Vec::from_iter(self.unused.iter().map(|name| format!("`{name}`")));
+        let columns = (!names.is_empty()).then(|| format!("the columns {}", names.join(", ")));
         rows.chain(columns).collect()
     }
 
-    /// Warns of zones with far fewer values than others. A mistyped name would be a site whose one
-    /// value applies until the end.
-    pub(crate) fn doubts(&self) -> Vec<String> {
-        let count = |series: &Series| series.values().map(BTreeMap::len).max().unwrap_or(0);
-        let most = self.series.values().map(count).max().unwrap_or(0);
-        let sparse = self.zones().filter(|(_, series)| count(series) * 10 < most);
-        let doubt = |(zone, series): (&String, &Series)| {
-            format!(
-                "warning: `{zone}` has values for {} times, and another zone for {most}: check its name. Its last value applies until the end",
-                count(series)
-            )
-        };
-        sparse.map(doubt).collect()
+    /// The name under which the table has a site, grid zone or country.
+    fn name_of(&self, name: &str) -> Option<&String> {
+        let name = name.to_lowercase();
+        let find = |name: &str| Some(self.series.get_key_value(name)?.0);
+        find(&name).or_else(|| find(&zones::alias(&name)?))
     }
 
     /// The values for a site, grid zone or country.
     pub fn of(&self, name: &str) -> Option<&Series> {
-        self.series.get(&name.to_lowercase())
+        self.series.get(self.name_of(name)?)
     }
 
     /// All zones in lower case, with their values.
@@ -169,26 +203,126 @@ impl Table {
     }
 }
 
-impl Header {
-    fn of(row: &StringRecord, delimiter: u8, times: Times) -> Option<Self> {
-        let names: Vec<String> = row.iter().map(str::to_lowercase).collect();
-        let find = |wanted: &[&str]| names.iter().position(|name| wanted.contains(&&**name));
-        let date = find(&["date"]);
-        let time = find(TIME).or(date)?;
-        Some(Self {
-            time,
-            date: date.filter(|date| *date != time),
+impl Reader {
+    fn new(
+        header: Header,
+        rows: &[StringRecord],
+        delimiter: u8,
+        times: Times,
+        hints: &Hints,
+    ) -> anyhow::Result<Self> {
+        let cells = |at: usize| rows.iter().filter_map(move |row| row.get(at));
+        let values = |at: usize| cells(at).filter(|cell| !is_missing(cell));
+        let mut columns = header.columns(hints)?;
+        // Text in the column of a known metric is a mistake, and is named as one.
+        columns.retain(|column| {
+            default_definitions().contains_key(&column.metric)
+                || values(column.at).any(starts_as_number)
+        });
+        let mut table = Table::default();
+        for (at, name) in header.others(hints) {
+            if columns.iter().all(|column| column.at != at) && values(at).next().is_some() {
+                table.unused.insert(name.clone());
+            }
+        }
+        let mut clock = Clock::new(times, header.time_zone(), hints.time_zone.as_ref());
+        clock.has_stray_offsets = header.has_units_below;
+        clock.is_day_first = header.is_entso_e();
+        clock.has_ranges =
+            cells(header.time).filter(|cell| is_range(cell)).count() * 2 > rows.len();
+        Ok(Self {
+            header,
+            columns,
+            clock,
             times,
-            site: find(SITE)?,
             has_decimal_commas: delimiter != b',',
-            names,
+            table,
         })
     }
 
-    fn has_values(&self, column: usize) -> bool {
-        ![self.time, self.site].contains(&column) && self.date != Some(column)
+    fn add(&mut self, row: &StringRecord) -> anyhow::Result<()> {
+        let header = &self.header;
+        let cell = |at: Option<usize>| row.get(at?).filter(|cell| !is_missing(cell));
+        // The first auction is that of the European market. Later ones are local.
+        if cell(header.sequence).is_some_and(|auction| auction.ends_with(['2', '3'])) {
+            return Ok(());
+        }
+        // An unnamed first column is the index that pandas writes.
+        let mut unnamed =
+            (1..row.len()).filter(|at| header.names.get(*at).is_none_or(String::is_empty));
+        if let Some(cell) = unnamed.find_map(|at| cell(Some(at))) {
+            bail!(
+                "`{cell}` is in a column without a name; decimal commas need `;` between the columns"
+            );
+        }
+        let (time, site) = (row.get(header.time).unwrap_or_default(), cell(header.site));
+        let date = header.date.and_then(|at| row.get(at));
+        // A row without values still counts in the repeated hour. Its time may be one that spring
+        // skips, so an error matters only with a value.
+        let minute = self.clock.minute(site.unwrap_or_default(), date, time);
+        if self
+            .columns
+            .iter()
+            .all(|column| cell(Some(column.at)).is_none())
+        {
+            return Ok(());
+        }
+        let minute = minute?;
+        for column in &self.columns {
+            let (metric, Some(text)) = (&column.metric, cell(Some(column.at))) else {
+                continue;
+            };
+            let site = column
+                .zone
+                .as_deref()
+                .or(site.map(|site| zones::bidding(site).unwrap_or(site)));
+            let site = site.context("the site is missing")?;
+            let currency = cell(header.currency).filter(|_| metric == "price");
+            if let Some(other) =
+                currency.filter(|one| !["EUR", "€"].contains(&&*one.to_uppercase()))
+            {
+                bail!("the price is in {other}: convert it to EUR");
+            }
+            let number = number(text, self.has_decimal_commas).with_context(|| {
+                format!("{metric} is `{text}`: write a number without a unit, such as 0.14")
+            })?;
+            let series = self.table.series.entry(site.to_lowercase()).or_default();
+            let values = series.entry(metric.clone()).or_default();
+            ensure!(
+                values.insert(minute, number / column.divisor).is_none(),
+                "{site} has a second {metric} at {time}: {}",
+                self.times.if_twice()
+            );
+        }
+        Ok(())
+    }
+
+    /// What was read, for people. `None` if there were no values.
+    fn understood(&self) -> Option<String> {
+        let (first, last) = (self.table.minutes().min()?, self.table.minutes().max()?);
+        let metric = |column: &Column| match (&column.unit, &column.zone) {
+            (None, _) => column.metric.clone(),
+            (Some(unit), Some(_)) if self.columns.len() > 1 => {
+                format!("{} in {unit}", column.metric)
+            }
+            (Some(unit), _) => {
+                let name = &self.header.names[column.at];
+                format!("{} in {unit} from `{name}`", column.metric)
+            }
+        };
+        let metrics = Vec::from_iter(BTreeSet::from_iter(self.columns.iter().map(metric)));
+        let zones = Vec::from_iter(self.table.series.keys().map(|zone| zone.to_uppercase()));
+        let values = format!("{} for {}", metrics.join(" and "), zones.join(", "));
+        if last < DAY {
+            return Some(format!("{values}; one day without a date"));
+        }
+        let (clock, first, last) = (self.clock.understood(), time_text(first), time_text(last));
+        Some(format!("{values}; {clock}; {first} to {last}"))
     }
 }
+
+#[cfg(test)]
+mod exports;
 
 #[cfg(test)]
 mod tests {
@@ -204,22 +338,12 @@ mod tests {
         assert_eq!(clean.of("de").unwrap()["price"][&480], -0.02);
         for saved in [
             "\u{feff}Hour;Site;Price\r\n7;DE;0,14\r\n;;\r\n8;DE;−0,02\r\n",
+            "hour,site,price\n7,DE,\"0,14\"\n8,DE,\"-0,02\"\n",
             "Prices of a day\n\ntime\tzone\tprice\n07:00\tde\t0.14\n08:00:00\tde\t-0.02",
             "# mine\n\"price\", site ,time,\n\"0.14\",DE,2025-01-15T07:00:00Z,\n-0.02,DE,15.01.2025 08:00,\n",
         ] {
             assert_eq!(day(saved).unwrap(), clean, "{saved}");
         }
-    }
-
-    #[test]
-    fn a_mistyped_zone_is_named() {
-        let rows = String::from_iter((0..20).map(|hour| format!("{hour},DE,1\n")));
-        let table = day(&format!("hour,site,price\n{rows}20,DE.,1\n")).unwrap();
-        let doubts = table.doubts();
-        assert!(
-            doubts.len() == 1 && doubts[0].contains("`de.` has values for 1 "),
-            "{doubts:?}"
-        );
     }
 
     #[test]
@@ -237,8 +361,10 @@ mod tests {
     fn what_is_wrong_is_named_with_its_line() {
         for (rows, expected) in [
             ("24,DE,1", "line 2: `24` is no time of day"),
+            ("6,DE,1\r\n7,,1", "line 3: the site is missing"),
             ("7,,1", "line 2: the site is missing"),
             ("7,DE,0,14", "line 2: `14` is in a column without a name"),
+            ("7,DE,\"1,234\"", "line 2: price is `1,234`"),
             ("7,DE,NaN", "line 2: price is `NaN`"),
             (
                 "7,DE,1\n07:00,de,2",

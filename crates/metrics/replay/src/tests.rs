@@ -159,3 +159,32 @@ fn each_run_of_a_cron_job_gets_the_site_with_its_best_hours() {
     let price = total.actual.cost.unwrap() / total.actual.energy_kwh.unwrap();
     assert!((price - 0.03).abs() < 1e-6, "{price}");
 }
+
+fn played(rows: &str) -> anyhow::Result<Replayed> {
+    let table = Table::read(&format!("time,zone,price\n{rows}"), Times::Dated)?;
+    let cheapest = json!({"weights": {"price": 1}});
+    replay(table, &manifest("Deployment", &json!({})), &cheapest).run()
+}
+
+#[test]
+fn the_last_price_of_a_zone_stops_counting_and_a_single_one_is_named() {
+    let days = String::from_iter((1..=20).map(|day| format!("2025-03-{day:02},DE,0.09\n")));
+    let ended = played(&format!("{days}2025-03-01,FR,0.12\n2025-03-02,FR,0.01\n")).unwrap();
+    let warning = "warning: FR has no price in 403 of 457 hours, first at 2025-03-03T06:00:00Z";
+    assert!(ended.notes[0].starts_with(warning), "{:?}", ended.notes);
+    let used = ended.report.total.actual;
+    let price = used.cost.unwrap() / used.energy_kwh.unwrap();
+    assert!((0.08..0.09).contains(&price), "{price}");
+    let notes = played(&format!("{days}2025-03-05,DE.,0.09\n"))
+        .unwrap()
+        .notes;
+    assert!(notes[0].contains("DE. has one price"), "{notes:?}");
+}
+
+#[test]
+fn units_are_checked_for_each_zone() {
+    let error = played("0,DE,0.09\n0,FR,0.07\n0,FI,31.5\n").unwrap_err();
+    assert!(error.to_string().contains("in FI, such as 31.5"), "{error}");
+    let notes = played("0,FI,0.03\n1,FI,0.03\n2,FI,31.5\n").unwrap().notes;
+    assert!(notes[0].starts_with("warning: 1 of 3 values"), "{notes:?}");
+}

@@ -7,10 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, ValueHint};
+use jiff::tz::TimeZone;
 use krake_model::AppKey;
 use krake_model::forecast::HOURS_MAX;
 use krake_model::metric::{PlacementDefaultsSpec, built_in, founding_definitions};
-use krake_replay::{Replay, Table, Times};
+use krake_replay::{Hints, Replay, Table, Times};
 use krake_savings::Report as Savings;
 use krake_spec::definitions::{Definitions, check_defaults, check_metric};
 use serde::de::DeserializeOwned;
@@ -35,9 +36,15 @@ const TRACE_BYTES_MAX: u64 = 256 << 20;
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Replay")]
 pub struct TraceArgs {
-    /// Play the period in this CSV file, or - for stdin; it has columns such as time,zone,carbon,price
-    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath, conflicts_with_all = ["fail", "set"])]
-    pub trace: Option<PathBuf>,
+    /// Play this CSV file, or - for stdin: an export of Electricity Maps, ENTSO-E, SMARD or Energy-Charts, or columns such as time,zone,carbon,price; repeatable
+    #[arg(long, value_name = "[ZONE=]FILE", value_hint = ValueHint::FilePath, conflicts_with_all = ["fail", "set"])]
+    pub trace: Vec<PathBuf>,
+    /// The time zone of files that name none, such as Europe/Berlin (default: UTC)
+    #[arg(long, requires = "trace", value_name = "NAME", value_parser = time_zone)]
+    time_zone: Option<TimeZone>,
+    /// Leave out the columns whose names contain this text; repeatable
+    #[arg(long, requires = "trace", value_name = "TEXT")]
+    skip_column: Vec<String>,
     /// Applications, and other Metrics or PlacementDefaults; repeatable (default: the federation's)
     #[arg(short, long, requires = "trace", value_name = "FILE|DIR|-", value_hint = ValueHint::AnyPath)]
     filename: Vec<PathBuf>,
@@ -78,6 +85,10 @@ fn known(text: &str) -> Result<(String, usize), String> {
     ))
 }
 
+fn time_zone(name: &str) -> Result<TimeZone, &'static str> {
+    TimeZone::get(name).map_err(|_| "write the name of a time zone, such as Europe/Berlin")
+}
+
 fn interval(text: &str) -> Result<Duration, String> {
     let hourly = Some(duration(text)?).filter(|time| time.as_secs() >= 3600);
     hourly.ok_or_else(|| "must be at least 1h".to_owned())
@@ -94,7 +105,26 @@ fn invalid(text: impl Into<String>) -> Failure {
     Report::new(Exit::Invalid, "invalid", text.into()).into()
 }
 
-fn read_table(path: &Path) -> Outcome<Table> {
+/// Reads all traces, and says how each was understood.
+fn read_table(ui: Ui, arguments: &TraceArgs) -> Outcome<Table> {
+    let mut table = Table::default();
+    for trace in &arguments.trace {
+        let named = trace.to_str().and_then(|text| text.split_once('='));
+        let named = named.filter(|(zone, _)| !trace.exists() && !zone.contains('/'));
+        let path = named.map_or(&**trace, |(_, path)| Path::new(path));
+        let hints = Hints {
+            zone: named.map(|(zone, _)| zone.to_owned()),
+            time_zone: arguments.time_zone.clone(),
+            skipped: arguments.skip_column.clone(),
+        };
+        for line in add_file(&mut table, path, &hints)? {
+            ui.note(&format!("read {}: {line}", path.display()));
+        }
+    }
+    Ok(table)
+}
+
+fn add_file(table: &mut Table, path: &Path, hints: &Hints) -> Outcome<Vec<String>> {
     let failed = |why: String| invalid(format!("cannot play {}: {why}", path.display()));
     let source: Box<dyn std::io::Read> = match path == Path::new("-") {
         true => Box::new(std::io::stdin()),
@@ -113,7 +143,8 @@ fn read_table(path: &Path) -> Outcome<Table> {
             "it is no text: {problem}; unpack it, or save it as CSV in UTF-8"
         ))
     })?;
-    Table::read(&text, Times::Dated).map_err(|error| failed(format!("{error:#}")))
+    let understood = table.add(&text, Times::Dated, hints);
+    understood.map_err(|error| failed(format!("{error:#}")))
 }
 
 fn name_of(object: &Value) -> &str {
@@ -204,7 +235,7 @@ pub async fn run(
         if !arguments.filename.is_empty() {
             objects.extend(read_objects(&arguments, namespace.as_deref())?);
         }
-        let replayed = replay(&arguments, &objects, sites)?.run();
+        let replayed = replay(ui, &arguments, &objects, sites)?.run();
         replayed.map_err(|error| invalid(format!("{error:#}")))
     });
     let replayed = replayed.await?;
@@ -246,7 +277,12 @@ fn read_objects(arguments: &TraceArgs, namespace: Option<&str>) -> Outcome<Vec<V
     Ok(documents.into_iter().map(|one| one.object).collect())
 }
 
-fn replay(arguments: &TraceArgs, objects: &[Value], sites: Option<Vec<Value>>) -> Outcome<Replay> {
+fn replay(
+    ui: Ui,
+    arguments: &TraceArgs,
+    objects: &[Value],
+    sites: Option<Vec<Value>>,
+) -> Outcome<Replay> {
     let apps = objects.iter().filter(|one| one["kind"] == "Application");
     let apps = apps.map(|app| {
         let namespace = app["metadata"]["namespace"].as_str().unwrap_or_default();
@@ -261,7 +297,7 @@ fn replay(arguments: &TraceArgs, objects: &[Value], sites: Option<Vec<Value>>) -
     let mut known = BTreeMap::from([("price".to_owned(), PRICES_KNOWN)]);
     known.extend(arguments.known.iter().cloned());
     Ok(Replay {
-        table: read_table(arguments.trace.as_deref().unwrap_or(Path::new("-")))?,
+        table: read_table(ui, arguments)?,
         sites,
         definitions: Arc::new(definitions(objects, arguments.old_defaults)?),
         apps,

@@ -37,6 +37,8 @@ struct Owners {
     apps: BTreeMap<String, BTreeMap<AppUid, AppKey>>,
     /// By namespace, kind and name.
     objects: BTreeMap<[String; 3], AppUid>,
+    /// Whether Krake has created a namespace, once that was asked.
+    created: BTreeMap<String, bool>,
 }
 
 impl Owners {
@@ -55,29 +57,38 @@ impl Owners {
 }
 
 impl Inner {
+    /// Looks at the ledgers of the applications that have just gone, and then at the present ones.
+    fn each_ledger(&self, look: impl FnMut(&Ledger)) {
+        let (known, departed) = (self.known.lock(), self.departed.lock());
+        let ledgers = departed.0.iter().map(|(_, ledger)| ledger);
+        ledgers
+            .chain(known.values().map(|one| &one.ledger))
+            .for_each(look);
+    }
+
     fn owners_in(&self, places: &BTreeSet<&str>) -> Owners {
         let mut owners = Owners::default();
         for (uid, (app, place)) in self.ended_apps(None) {
             owners.apps.entry(place).or_default().insert(uid, app);
         }
-        let (known, departed) = (self.known.lock(), self.departed.lock());
-        let ledgers = departed.0.iter().map(|(_, ledger)| ledger);
-        let ledgers = ledgers.chain(known.values().map(|one| &one.ledger));
-        for ledger in ledgers.filter(|one| places.contains(one.namespace.as_str())) {
+        self.each_ledger(|ledger| {
+            if !places.contains(ledger.namespace.as_str()) {
+                return;
+            }
             let apps = owners.apps.entry(ledger.namespace.clone()).or_default();
             apps.insert(ledger.uid, ledger.app.clone());
             for object in &ledger.objects {
                 let key = [&ledger.namespace, &object.kind, &object.name].map(String::clone);
                 owners.objects.insert(key, ledger.uid);
             }
-        }
+        });
         owners
     }
 
     async fn account_of(
         &self,
         pod: &ObjectMeta,
-        owners: &Owners,
+        owners: &mut Owners,
     ) -> Result<Option<Account>, BackendError> {
         let place = pod.namespace.as_deref().unwrap_or_default();
         let Some(apps) = owners.apps.get(place) else {
@@ -91,9 +102,13 @@ impl Inner {
             return Ok(Some(Account::Of(app.clone(), Some(*uid))));
         }
         let host = apps.values().next().map(|app| app_of(&app.namespace));
-        let is_created = host.is_some() && self.has_created(place).await?;
+        if !owners.created.contains_key(place) {
+            owners
+                .created
+                .insert(place.to_owned(), self.has_created(place).await?);
+        }
         Ok(host
-            .filter(|_| is_created)
+            .filter(|_| owners.created[place])
             .map(|host| Account::Of(host, None)))
     }
 
@@ -130,10 +145,10 @@ impl Inner {
             let places = open
                 .iter()
                 .filter_map(|(_, pod, _)| pod.namespace.as_deref());
-            let owners = self.owners_in(&places.collect());
+            let mut owners = self.owners_in(&places.collect());
             for (id, pod, since) in &open {
                 // The next call asks again if the cluster has not answered.
-                let Ok(account) = self.account_of(pod, &owners).await else {
+                let Ok(account) = self.account_of(pod, &mut owners).await else {
                     break;
                 };
                 let is_late = since.plus_millis(PATIENCE_MS) < now();
@@ -141,19 +156,32 @@ impl Inner {
                 found.extend(account.map(|account| (*id, account)));
             }
         }
-        let mut apps = BTreeSet::from_iter(self.known.lock().keys().copied());
-        apps.extend(self.departed.lock().0.iter().map(|(_, ledger)| ledger.uid));
-        // The pods of a released namespace keep running.
-        let is_ours = |uid: &Option<AppUid>| uid.is_none_or(|uid| apps.contains(&uid));
+        let (mut apps, mut namespaces) = (BTreeSet::new(), BTreeSet::new());
+        self.each_ledger(|ledger| {
+            apps.insert(ledger.uid);
+            if !namespaces.contains(&ledger.app.namespace) {
+                namespaces.insert(ledger.app.namespace.clone());
+            }
+        });
         let times = self.capacity().with_meter(|meter| {
             for (id, account) in found {
                 meter.pods.entry(id).and_modify(|pod| pod.account = account);
+            }
+            // The pods of a released namespace keep running.
+            for pod in meter.pods.values_mut().filter(|pod| pod.to.is_none()) {
+                if let Account::Of(app, uid) = &pod.account
+                    && !uid.map_or(namespaces.contains(&app.namespace), |uid| {
+                        apps.contains(&uid)
+                    })
+                {
+                    pod.account = Account::Foreign;
+                }
             }
             let times = meter
                 .pods
                 .iter()
                 .filter_map(|(id, pod)| match &pod.account {
-                    Account::Of(app, uid) if pod.to.is_some() || is_ours(uid) => Some(PodTime {
+                    Account::Of(app, uid) => Some(PodTime {
                         id: *id,
                         app: app.clone(),
                         uid: *uid,

@@ -158,8 +158,8 @@ pub struct Book {
     day: Day,
     /// The time of the last sample, also of an earlier process.
     sampled: Option<i64>,
-    /// Whether this process has taken it.
-    is_sampling: bool,
+    /// The time of the first sample of this process.
+    begun: Option<i64>,
     /// Whether the backend has been silent since.
     was_silent: bool,
     /// Earlier times of pods are accounted already, or never.
@@ -199,7 +199,7 @@ impl Book {
             measured: (last, weights.collect()),
             day,
             sampled,
-            is_sampling: false,
+            begun: None,
             was_silent: false,
             floor: sampled.unwrap_or(0),
             counted: BTreeMap::new(),
@@ -237,7 +237,11 @@ impl Book {
         let hour = self.day.hour;
         let is_known = |before: &i64| now - before <= OUTAGE_MAX && !self.was_silent;
         if let Some(before) = self.sampled.filter(is_known) {
-            let is_outage = !self.is_sampling || now - before > PAUSE_MAX;
+            let is_outage = self.begun.is_none() || now - before > PAUSE_MAX;
+            // A backend may show a pod late, but one that it shows again is accounted already.
+            if self.begun.is_some_and(|begun| before - begun > PAUSE_MAX) {
+                self.floor = self.floor.max(before - PAUSE_MAX);
+            }
             for (number, part) in hour.split((before, now)) {
                 self.measure(number, part, metrics);
                 let has_room = self.day.outages.len() < SPANS_MAX;
@@ -252,7 +256,8 @@ impl Book {
                 open.until = now;
             }
         }
-        (self.sampled, self.is_sampling, self.was_silent) = (Some(now), true, false);
+        (self.sampled, self.was_silent) = (Some(now), false);
+        self.begun.get_or_insert(now);
         let all = self.count(now, pods);
         for (uid, used) in &all {
             self.take(*uid, used, &mut describe);

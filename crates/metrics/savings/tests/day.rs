@@ -388,3 +388,27 @@ fn a_second_site_has_its_own_baselines_and_is_no_move() {
     assert_eq!((two.moves, two.hours), (0, one.hours * 2.0));
     assert_eq!(two.baselines.first, two.actual);
 }
+
+#[test]
+fn an_ended_pod_that_is_listed_again_counts_once() {
+    let mut book = Book::new("DE", Hour::default(), Watts::default(), None, Vec::new());
+    let pod = Pod {
+        id: 1,
+        account: AppUid::new(uuid::Uuid::nil()),
+        stamp: None,
+        size: Size {
+            cores: 1.0,
+            ..Size::default()
+        },
+        from: START + 1000,
+        to: Some(START + 9000),
+    };
+    for step in 0..50 {
+        let pods = Vec::from_iter([1, 2, 40].contains(&step).then_some(pod));
+        let describe = |_: &Pod| (AppKey::new("lab", "objects"), Resident::default());
+        book.sample(START + 15_000 * step, &BTreeMap::new(), &pods, describe);
+    }
+    let runs = book.take_changes().runs.into_iter();
+    let runs = Vec::from_iter(runs.map(|run| (run.from, run.to, run.size.cores)));
+    assert_eq!(runs, [(pod.from, pod.to, 1.0)]);
+}

@@ -308,9 +308,12 @@ impl Capacity {
 
     /// The same for an assignment.
     pub(super) fn width_of(&self, backend: &SiteBackend, assignment: &Assignment) -> Option<u64> {
-        (self.limit != UNLIMITED).then_some(())?;
-        let needs = needs_of(&self.open_manifests(assignment)).ok()?;
-        self.width(&needs, &self.left_for(backend, assignment.uid))
+        (self.limit != UNLIMITED || self.power.limit().is_some()).then_some(())?;
+        let manifests = self.open_manifests(assignment);
+        let needs = needs_of(&manifests).ok()?;
+        let of_capacity = self.width(&needs, &self.left_for(backend, assignment.uid));
+        let of_power = self.power.width_of(assignment.uid, &manifests);
+        of_capacity.into_iter().chain(of_power).min()
     }
 
     /// Checks that a backend would take this generation of an application, if it had room.

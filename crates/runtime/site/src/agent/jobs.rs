@@ -92,7 +92,12 @@ impl Jobs {
         };
         for held in due.extract_if(.., |job| !may_start(job)) {
             let held = all.iter_mut().filter(|job| **job == held);
-            held.for_each(|job| job.state = JobState::Waiting);
+            for job in held {
+                // A start that moves with each look would be a write to the catalog each time.
+                let shown = run.jobs.shown.iter().find(|shown| shown.name == job.name);
+                job.start = shown.map_or(job.start, |shown| shown.start.min(job.start));
+                job.state = JobState::Waiting;
+            }
         }
         let mut pause = None;
         for job in due {

@@ -1,17 +1,18 @@
 //! What the site's applications draw, against the limit and the demand of its operator.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use krake_agent::power::{Draw, Schedule, objection};
+use krake_agent::reservations::UNLIMITED;
 use krake_driver::{BackendError, PodTime, Workload};
 use krake_model::assignment::ReportedState;
 use krake_model::metric::{POWER_LIMIT, POWER_USED, POWER_WANTED};
 use krake_model::{AppUid, Resources, Timestamp};
 use krake_node_catalog::clock::now;
 use krake_savings::{Size, Watts};
-use krake_workload::jobs::{Timing, known_duration};
+use krake_workload::jobs::{Timing, known_duration, runs_once};
 use krake_workload::needs::needs_of;
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -19,6 +20,12 @@ use serde_json::Value;
 use super::SiteBackend;
 use super::context::{Context, part};
 use super::outbox::Outbox;
+
+/// For how many milliseconds the site remembers what an application drew when it had to leave.
+const REMEMBERED_MS: i64 = 24 * 3_600_000;
+
+/// The watts of an application's manifests, those of its pods, and when they were measured.
+type Excess = (f64, f64, Timestamp);
 
 /// What the site's operator has set.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -42,6 +49,11 @@ part! {
             levers: Mutex<Levers>,
             /// What the pods of each backend draw.
             drawn: Mutex<BTreeMap<String, Draws>>,
+            /// The applications that were asked to leave. One whose pods draw more than its
+            /// manifests say would otherwise return, and be asked again.
+            excesses: Mutex<BTreeMap<AppUid, Excess>>,
+            /// The Jobs that run fewer pods because of the limit.
+            narrowed: Mutex<BTreeSet<AppUid>>,
         }
     }
 }
@@ -55,9 +67,18 @@ impl Levers {
         self.limit.is_some() || self.wanted.is_some()
     }
 
+    /// The watts of manifests, or of as many of their pods as `needs` has.
+    fn watts_of(&self, manifests: &[Value], needs: Option<&Resources>) -> f64 {
+        let whole = needs_of(manifests).unwrap_or_default().resources;
+        let needs = needs.unwrap_or(&whole);
+        let mut size = Size::of(needs, manifests);
+        size.gpus *= (needs.pods as f64 / whole.pods.max(1) as f64).min(1.0);
+        self.watts.watts(&size)
+    }
+
     fn draw_of(&self, workload: &Workload, needs: &Resources) -> Draw {
         Draw {
-            watts: self.watts.watts(&Size::of(needs, &workload.components)),
+            watts: self.watts_of(&workload.components, Some(needs)),
             until: end_of(now(), known_duration(&workload.components)),
         }
     }
@@ -149,9 +170,9 @@ impl Power {
         Ok(machines.collect())
     }
 
-    /// What all applications draw or are about to. A promise and its pods count once.
-    pub(super) fn draws(&self) -> Draws {
-        let (levers, mut all) = (self.levers.lock().clone(), Draws::new());
+    /// What the pods of all applications draw.
+    pub(super) fn drawn(&self) -> Draws {
+        let mut all = Draws::new();
         for (uid, draw) in self.drawn.lock().values().flatten() {
             let sum = all.entry(*uid).or_insert(Draw {
                 watts: 0.0,
@@ -159,6 +180,12 @@ impl Power {
             });
             sum.watts += draw.watts;
         }
+        all
+    }
+
+    /// The same with the promises. A promise and its pods count once.
+    fn draws(&self) -> Draws {
+        let (levers, mut all) = (self.levers.lock().clone(), self.drawn());
         for backend in &self.context.backends {
             let promised = backend.reservations.lock().promised();
             for (workload, needs) in promised {
@@ -195,7 +222,13 @@ impl Power {
         let known = levers.limit.clone().map(|limit| {
             let mut others = self.draws();
             others.remove(&Some(workload.uid));
-            (limit, others, levers.draw_of(workload, needs))
+            let mut new = levers.draw_of(workload, needs);
+            let excess = self.excesses.lock().get(&workload.uid).copied();
+            let is_same = |excess: &Excess| excess.0 == levers.watts_of(&workload.components, None);
+            new.watts = excess
+                .filter(is_same)
+                .map_or(new.watts, |excess| new.watts.max(excess.1));
+            (limit, others, new)
         });
         move |gone| {
             let (limit, others, new) = known.as_ref()?;
@@ -211,6 +244,38 @@ impl Power {
         }
     }
 
+    /// Notes what an application draws that has to leave.
+    pub(super) fn note_leaver(&self, workload: &Workload, watts: f64) {
+        let described = self.levers.lock().watts_of(&workload.components, None);
+        let (mut all, now) = (self.excesses.lock(), now());
+        all.retain(|_, (.., at)| now < at.plus_millis(REMEMBERED_MS));
+        all.extend((watts > described + 0.5).then_some((workload.uid, (described, watts, now))));
+    }
+
+    /// The pods that the limit leaves a Job which was admitted with fewer than it has.
+    pub(super) fn width_of(&self, uid: AppUid, manifests: &[Value]) -> Option<u64> {
+        let (limit, needs) = (self.limit()?, needs_of(manifests).ok()?);
+        (runs_once(&needs) && needs.resources.pods > 1).then_some(())?;
+        let (whole, mut others) = (self.levers.lock().watts_of(manifests, None), self.draws());
+        others.remove(&Some(uid));
+        let left = limit - others.values().map(|one| one.watts).sum::<f64>();
+        let mut narrowed = self.narrowed.lock();
+        narrowed.extend((whole > left.max(0.0) + 0.5).then_some(uid));
+        let pods = (left.max(0.0) / whole * needs.resources.pods as f64) as u64;
+        let width = needs.width_within(&Resources { pods, ..UNLIMITED });
+        width
+            .filter(|_| narrowed.contains(&uid))
+            .map(|width| width.max(1))
+    }
+
+    /// Lets the narrowed Jobs take what the limit leaves now.
+    pub(super) fn widen(&self) {
+        let (ledger, mut narrowed) = (&self.context.ledger, self.narrowed.lock());
+        narrowed.retain(|uid| ledger.app_of(uid).is_some());
+        let apps = Vec::from_iter(narrowed.iter().filter_map(|uid| ledger.app_of(uid)));
+        self.context.queue.extend(apps);
+    }
+
     /// Lets a Job of an application at a backend start, unless the limit is against that.
     pub(super) fn start_job(&self, backend: &SiteBackend, uid: AppUid, job: &Value) -> bool {
         let levers = self.levers.lock().clone();
@@ -218,9 +283,12 @@ impl Power {
             return true;
         };
         let manifests = std::slice::from_ref(job);
-        let needs = needs_of(manifests).unwrap_or_default();
+        let mut needs = needs_of(manifests).unwrap_or_default();
+        if self.narrowed.lock().contains(&uid) {
+            needs.take_turns(|_| false);
+        }
         let new = Draw {
-            watts: levers.watts.watts(&Size::of(&needs.resources, manifests)),
+            watts: levers.watts_of(manifests, Some(&needs.resources)),
             until: end_of(now(), Timing::of(job).and_then(|one| one.duration)),
         };
         let mut all = self.draws();

@@ -263,7 +263,9 @@ impl Capacity {
             let why = "the Jobs that it preempts have not ended yet";
             return Err(BackendError::new(Code::NoCapacity, why));
         }
-        if holder.is_none_or(|holder| holder == uid) || is_known() {
+        // The holder may lack only watts.
+        let is_exempt = || self.power.limit().is_some() && !self.is_new_work(backend, workload);
+        if holder.is_none_or(|holder| holder == uid) || is_known() || is_exempt() {
             return Ok(());
         }
         let amounts = amounts_of(&needs, &workload.components);

@@ -10,6 +10,7 @@ use krake_driver::Workload;
 use krake_model::application::CopyRole;
 use krake_model::assignment::Assigned;
 use krake_model::decision::Target;
+use krake_model::transfer::Motive;
 use krake_model::{AppKey, AppUid, Resources};
 use krake_node_catalog::level::Feature;
 use krake_placement::queue::Call;
@@ -24,15 +25,17 @@ use crate::agent::SiteBackend;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// For this time after a call, an application counts as leaving.
 const ANSWER_TIME: Duration = Duration::from_secs(5);
-/// An application that has not moved is asked again after this time.
-const STAY_TIME: Duration = Duration::from_secs(45);
+/// While no others can leave instead, those that have not moved are asked again so often.
+const RETRY: Duration = Duration::from_secs(20);
 /// The most applications that a finding names.
 const NAMED_MAX: usize = 10;
 
 /// What the last checks have done and found.
 #[derive(Default)]
 pub(super) struct Shed {
+    /// When applications were asked, since the site was last within its limit.
     asked: BTreeMap<AppUid, Instant>,
+    retried: Option<Instant>,
     /// The limit, and what stays although it is above that, with its watts.
     rest: Option<(f64, Vec<(String, f64)>)>,
 }
@@ -43,17 +46,32 @@ fn belongs(assign: &Assigned, is_here: impl Fn(&Target) -> bool) -> bool {
         .copies
         .iter()
         .filter(|copy| copy.role != CopyRole::Deleting);
-    let standbys = assign.transfers.iter().filter(|one| one.refresh.is_some());
+    let transfers = assign.transfers.iter();
+    let transfers =
+        transfers.filter(|one| one.refresh.is_some() || one.motive == Some(Motive::Return));
     let copied = assign.carry_over.copied.iter();
     let old_volumes = copied.filter(|one| one.left.as_ref().is_some_and(|left| left.is_standby));
     (copies.map(|copy| &copy.target))
         .chain(assign.back.iter().chain(&assign.carry_over.data_at))
-        .chain(standbys.map(|one| &one.to))
+        .chain(transfers.map(|one| &one.to).chain(&assign.pending))
         .chain(old_volumes.map(|one| &one.from))
         .any(is_here)
 }
 
 impl Capacity {
+    /// Whether the limit applies to a workload that asks for capacity.
+    pub(super) fn is_new_work(&self, backend: &SiteBackend, workload: &Workload) -> bool {
+        let federation = &self.context.federation;
+        let assigned = federation
+            .catalog
+            .assignments(&workload.app)
+            .unwrap_or_default();
+        let is_here = |target: &Target| target.node == federation.own;
+        self.is_suspended_at(backend, &workload.uid)
+            || !(assigned.iter())
+                .any(|(_, one, _)| one.uid == workload.uid && belongs(one, is_here))
+    }
+
     /// Says why the limit keeps a workload from this site if some applications were gone.
     pub(super) fn power_objection(
         &self,
@@ -61,19 +79,7 @@ impl Capacity {
         workload: &Workload,
         needs: Resources,
     ) -> impl Fn(&[AppUid]) -> Option<String> + Send + use<> {
-        let federation = &self.context.federation;
-        let is_new = || {
-            let assigned = federation
-                .catalog
-                .assignments(&workload.app)
-                .unwrap_or_default();
-            let is_here = |target: &Target| target.node == federation.own;
-            self.is_suspended_at(backend, &workload.uid)
-                || !assigned
-                    .iter()
-                    .any(|(_, one, _)| one.uid == workload.uid && belongs(one, is_here))
-        };
-        let applies = self.power.limit().is_some() && is_new();
+        let applies = self.power.limit().is_some() && self.is_new_work(backend, workload);
         let objection = applies.then(|| self.power.objection(workload, &needs));
         move |gone| objection.as_ref()?(gone)
     }
@@ -105,13 +111,17 @@ impl Capacity {
 
     /// The calls that bring the site down to its limit.
     fn calls_for(&self, limit: f64) -> Vec<(AppKey, Call)> {
-        let draws = self.power.draws();
+        let draws = self.power.drawn();
         if draws.values().map(|one| one.watts).sum::<f64>() <= limit {
-            self.shed.lock().rest = None;
+            *self.shed.lock() = Shed::default();
             return Vec::new();
         }
-        let mut asked = std::mem::take(&mut self.shed.lock().asked);
-        asked.retain(|_, at| at.elapsed() < STAY_TIME);
+        let Shed {
+            mut asked,
+            mut retried,
+            ..
+        } = std::mem::take(&mut *self.shed.lock());
+        asked.retain(|uid, _| draws.contains_key(&Some(*uid)));
         let residents = self
             .context
             .backends
@@ -134,6 +144,8 @@ impl Capacity {
                 continue;
             };
             asked.insert(one.uid, Instant::now());
+            self.power
+                .note_leaver(&residents[&one.uid].workload, one.watts);
             calls.push(match one.way {
                 Way::Stops(..) => (assigned.app, Call::Preempted(assigned.epoch)),
                 Way::Moves | Way::Stays => (assigned.app, Call::Shed),
@@ -142,14 +154,22 @@ impl Capacity {
         let staying = tenants
             .iter()
             .filter(|one| gone.iter().all(|gone| gone.uid != one.uid));
-        let rest = staying.map(|one| (residents[&one.uid].workload.app.to_string(), one.watts));
+        let rest = staying
+            .clone()
+            .map(|one| (residents[&one.uid].workload.app.to_string(), one.watts));
         let mut rest =
             Vec::from_iter(rest.chain([("pods without an application".to_owned(), unowned)]));
         rest.retain(|(_, watts)| *watts > 0.0);
         rest.sort_by(|one, other| other.1.total_cmp(&one.1));
         let is_above = rest.iter().map(|(_, watts)| watts).sum::<f64>() > limit + 0.5;
+        if is_above && retried.is_none_or(|at| at.elapsed() >= RETRY) {
+            retried = Some(Instant::now());
+            let again = staying.filter(|one| one.way == Way::Stays && asked.contains_key(&one.uid));
+            calls.extend(again.map(|one| (residents[&one.uid].workload.app.clone(), Call::Shed)));
+        }
         *self.shed.lock() = Shed {
             asked,
+            retried,
             rest: is_above.then_some((limit, rest)),
         };
         calls
@@ -162,6 +182,7 @@ impl Capacity {
             let Some(limit) = self.power.limit() else {
                 continue;
             };
+            self.power.widen();
             for (app, call) in self.calls_for(limit) {
                 info!(%app, limit, "asked to leave, because the site is above its power limit");
                 let capacity = Arc::clone(&self);

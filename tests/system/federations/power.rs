@@ -13,7 +13,7 @@ use crate::sockets::at_socket;
 
 const SOON: Duration = Duration::from_secs(90);
 const LONG: Duration = Duration::from_secs(3600);
-/// Each pod requests this, and no memory. That is 20 W.
+/// Each pod requests this, and hardly any memory. That is about 20 W.
 const CPU_MILLIS: u64 = 4000;
 
 /// An application with two pods.
@@ -72,7 +72,7 @@ fn a_limit_stops_jobs_then_moves_services_and_a_demand_draws_jobs() {
     let why = succeeded(&ctl(&net, &format!("why job {drawn} -n lab --details")));
     assert!(why.contains("DEMAND"), "{why}");
 
-    steer(&net, "stockholm", "limit", 100.0);
+    steer(&net, "stockholm", "limit", 110.0);
     until("two Jobs have given way", || counts() == [5, 3, 6]);
     steer(&net, "stockholm", "limit", 10.0);
     until("only one application is left", || counts() == [2, 3, 9]);
@@ -89,6 +89,20 @@ fn a_limit_stops_jobs_then_moves_services_and_a_demand_draws_jobs() {
     newer["spec"]["source"]["manifests"][0]["spec"]["replicas"] = 3.into();
     succeeded(&node(&net).apply(&newer));
     until("a rollout is not blocked", || counts()[0] == 3);
+}
+
+#[test]
+fn a_job_that_is_wider_than_the_limit_runs_as_many_pods_as_fit() {
+    let net = Testnet::small(&["--sites", "1"]);
+    let runs = Runs::record(&net);
+    steer(&net, "dresden", "limit", 50.0);
+    let mut wide = job("lab", "wide", CPU_MILLIS, LONG);
+    (wide["spec"]["parallelism"], wide["spec"]["completions"]) = (6.into(), 6.into());
+    succeeded(&node(&net).apply(&wide));
+    until("two pods run", || running(&runs, "dresden").len() == 2);
+    steer(&net, "dresden", "limit", 90.0);
+    until("four pods run", || running(&runs, "dresden").len() == 4);
+    assert_eq!(runs.all().len(), 4);
 }
 
 #[test]

@@ -46,16 +46,17 @@ export function saved(figures: Figures, baseline: Compared, key: keyof Amounts):
   return actual === null || other === null ? null : other - actual;
 }
 
-/** The use against a baseline, such as `12 % more`. A loss has a colour if it was avoidable. */
+/** The use against a baseline, such as `12 % more`. A loss has a colour just as a gain has. */
 export function compared({ total, tooSmall }: Report, baseline: Compared, key: keyof Amounts) {
   const [amount, other] = [saved(total, baseline, key), amountsOf(total, baseline)[key] ?? 0];
   if (amount === null) return { text: 'no data' };
   const percent = other ? Math.round((amount / Math.abs(other)) * 1000) / 10 : 0;
   if (!percent) return { text: 'the same' };
-  const text = `${number(Math.abs(percent))} % ${percent > 0 ? 'less' : 'more'}`;
-  if (percent > 0) return { text, tone: 'good' as const, differs: true };
-  const isAvoidable = baseline !== 'best' || !tooSmall.length;
-  return { text, tone: isAvoidable ? ('bad' as const) : undefined, differs: true };
+  if (percent < 0 && baseline === 'best' && tooSmall.length) return { text: 'out of reach' };
+  return {
+    text: `${number(Math.abs(percent))} % ${percent > 0 ? 'less' : 'more'}`,
+    tone: percent > 0 ? ('good' as const) : ('bad' as const),
+  };
 }
 
 /** Says that the best single site was out of reach, if it was. */

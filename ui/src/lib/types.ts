@@ -114,6 +114,8 @@ export type By = 'app' | 'namespace' | 'site';
 
 /** One candidate of a decision: a site's backend with its score. */
 export interface Candidate {
+  /** What the site's unmet demand for power added to the score of a new Job. */
+  demand?: number;
   /** The free capacity that was used. */
   free: Resources;
   /**
@@ -131,7 +133,7 @@ export interface Candidate {
    * leaves it.
    */
   roomPrice?: number;
-  /** The weighted mean of the terms plus the stickiness. `None` if filtered. */
+  /** The weighted mean of the terms, plus stickiness and demand. `None` if filtered. */
   score: number | null;
   /** What the stickiness added to the score. 0 where the application does not run. */
   stickiness: number;
@@ -331,6 +333,12 @@ export interface Figures {
   actual: Amounts;
   /** What they would have used. */
   baselines: Baselines;
+  /** The requested cores of the scheduled pods, times their hours. */
+  coreHours: number;
+  /** The same for GiB of memory. */
+  gibHours: number;
+  /** The same for GPUs. */
+  gpuHours: number;
   /** Application-hours that were accounted. */
   hours: number;
   /** Accounted hours for which the site had no carbon intensity. */
@@ -387,6 +395,12 @@ export interface Group {
   actual: Amounts;
   /** What they would have used. */
   baselines: Baselines;
+  /** The requested cores of the scheduled pods, times their hours. */
+  coreHours: number;
+  /** The same for GiB of memory. */
+  gibHours: number;
+  /** The same for GPUs. */
+  gpuHours: number;
   /** Application-hours that were accounted. */
   hours: number;
   /** Accounted hours for which the site had no carbon intensity. */
@@ -552,6 +566,12 @@ export interface Point {
   actual: Amounts;
   /** What they would have used. */
   baselines: Baselines;
+  /** The requested cores of the scheduled pods, times their hours. */
+  coreHours: number;
+  /** The same for GiB of memory. */
+  gibHours: number;
+  /** The same for GPUs. */
+  gpuHours: number;
   /** Application-hours that were accounted. */
   hours: number;
   /** Accounted hours for which the site had no carbon intensity. */
@@ -623,6 +643,8 @@ export interface Report {
   since: Timestamp;
   /** Where the applications ran, if that was asked. */
   stays: Stay[];
+  /** The best single sites that could not have held all that the baseline puts there. */
+  tooSmall: string[];
   /** All groups together. */
   total: Figures;
   /** The end. */

@@ -8,10 +8,10 @@
     $props();
   const amount = $derived(saved(report.total, baseline, quantity.key));
   const other = $derived(amountsOf(report.total, baseline)[quantity.key] ?? 0);
-  const { text, tone, differs } = $derived(compared(report, baseline, quantity.key));
+  const { text, tone } = $derived(compared(report, baseline, quantity.key));
   const detail = $derived.by(() => {
     if (amount === null) return 'the sites reported no values';
-    return `${differs ? `${text} than` : 'against'} ${quantity.format(other)}`;
+    return `${tone ? `${text} than` : 'against'} ${quantity.format(other)}`;
   });
 </script>
 

@@ -16,6 +16,7 @@ use crate::client::encode;
 
 /// The most moves that the table lists.
 const MOVES_MAX: usize = 10;
+const BEST: &str = "the best single site in hindsight";
 const NO_DATA: &str = "no data";
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -150,11 +151,21 @@ fn saving(baseline: f64, actual: f64, unit: &str) -> String {
     }
 }
 
-fn saved<'a>(baselines: &[(&'a str, Amounts)], actual: &Amounts) -> Table<(&'a str, Amounts)> {
+/// No loss is shown against the baseline `out_of_reach`.
+fn saved<'a>(
+    baselines: &[(&'a str, Amounts)],
+    actual: &Amounts,
+    out_of_reach: Option<&str>,
+) -> Table<(&'a str, Amounts)> {
     let mut table = Table::of(baselines.iter().copied()).column("SAVED AGAINST", |(name, _)| name);
     for (heading, unit, value) in QUANTITIES {
-        table = table.column(heading, |(_, baseline)| {
+        table = table.column(heading, |(name, baseline)| {
             match (value(&baseline), value(actual)) {
+                (Some(baseline), Some(actual))
+                    if baseline < actual && out_of_reach == Some(name) =>
+                {
+                    "out of reach".to_owned()
+                }
                 (Some(baseline), Some(actual)) => saving(baseline, actual, unit),
                 _ => NO_DATA.to_owned(),
             }
@@ -199,7 +210,7 @@ fn notes(report: &Report) -> String {
         gaps.map(|(hours, what)| format!("{} application-hours have no {what}.\n", rounded(hours)));
     let too_small = (!report.too_small.is_empty()).then(|| {
         let sites = report.too_small.join(", ");
-        format!("The best single site ({sites}) could not have held everything, so that baseline was out of reach.\n")
+        format!("The best single site ({sites}) could not have held everything.\n")
     });
     let method =
         "Estimated from the requests of scheduled pods, not measured. A negative saving is a loss.";
@@ -220,7 +231,7 @@ pub fn table(report: &Report) -> String {
     let mut baselines = vec![
         ("the average of the allowed sites", total.baselines.average),
         ("the site where it first ran", total.baselines.first),
-        ("the best single site in hindsight", total.baselines.best),
+        (BEST, total.baselines.best),
     ];
     let differs = |(.., value): &Quantity| {
         let both = value(&total.without_waiting).zip(value(&total.actual));
@@ -229,7 +240,12 @@ pub fn table(report: &Report) -> String {
     if QUANTITIES.iter().any(differs) {
         baselines.push(("the same sites without waiting", total.without_waiting));
     }
-    let saved = saved(&baselines, &total.actual).to_string();
+    let saved = saved(
+        &baselines,
+        &total.actual,
+        (!report.too_small.is_empty()).then_some(BEST),
+    )
+    .to_string();
     let mut parts = vec![title, groups(report), saved];
     parts.extend((total.moves > 0).then(|| moves(report)));
     parts.push(notes(report));
@@ -304,7 +320,12 @@ mod tests {
             cost: None,
         };
         assert_eq!(
-            saved(&[("best", amounts(0.02, 4000.0))], &amounts(0.025, 1000.0)).rows[0],
+            saved(
+                &[("best", amounts(0.02, 4000.0))],
+                &amounts(0.025, 1000.0),
+                None
+            )
+            .rows[0],
             ["best", "-0.00500 kWh (-25 %)", "3.00 kg (75 %)", "no data"]
         );
     }

@@ -46,9 +46,9 @@ pub fn objection(limit: &Schedule, others: &[Draw], new: Draw, now: Timestamp) -
         let (limit, needed) = (limit.at(time), new.watts);
         let left = (limit - used).max(0.0);
         (needed > left + ROUNDING).then(|| match time == now {
-            true => format!("it needs {needed:.0} W, and the site's power limit of {limit:.0} W leaves {left:.0} W"),
+            true => format!("it needs {needed:.1} W, and the site's power limit of {limit:.0} W leaves {left:.1} W"),
             false => format!(
-                "it would still run at {}, when the site's power limit of {limit:.0} W leaves {left:.0} W of the {needed:.0} W that it needs",
+                "it would still run at {}, when the site's power limit of {limit:.0} W leaves {left:.1} W of the {needed:.1} W that it needs",
                 time.to_seconds_string()
             ),
         })

@@ -88,14 +88,16 @@ impl Stored {
             by,
             site: None,
             lists_stays: true,
-            capacities: &[(
-                "SE-SE3".to_owned(),
-                Size {
-                    cores: 3.0,
-                    gib: 99.0,
-                    gpus: 0.0,
-                },
-            )],
+            capacities: &SITES.map(|(site, ..)| {
+                (
+                    site.to_owned(),
+                    Size {
+                        cores: 3.0,
+                        gib: 99.0,
+                        gpus: 0.0,
+                    },
+                )
+            }),
         };
         Report::new(&history, self.runs.values().cloned().collect(), question)
     }
@@ -303,9 +305,11 @@ fn thousands_of_short_jobs_are_counted_by_the_second_in_few_records() {
 fn the_report_names_a_best_site_that_could_not_have_held_everything() {
     assert_eq!(play(&STEADY).report(By::App).too_small, [""; 0]);
     let cores = |site: &str, _| (site == "DE").then_some(4.0);
+    let report = play(&Script { cores, ..STEADY }).report(By::App);
     assert_eq!(
-        play(&Script { cores, ..STEADY }).report(By::App).too_small,
-        ["SE-SE3"]
+        report.too_small,
+        ["FR", "PT"],
+        "the best for carbon, and for cost"
     );
 }
 

@@ -211,6 +211,14 @@ pub fn kind_prefix(plural: &str) -> String {
     }
 }
 
+/// The watts with which a site accounts requests.
+pub fn savings_watts(site: &str) -> Key<krake_savings::Watts> {
+    Key::new(
+        Home::App(AppKey::new("", site)),
+        format!("{SAVINGS_WATTS}{site}"),
+    )
+}
+
 /// Key of an API object. `namespace` is empty for cluster-scoped kinds. Without a name, it is the
 /// prefix of the objects in the namespace.
 pub fn object_key(plural: &str, namespace: &str, name: &str) -> String {

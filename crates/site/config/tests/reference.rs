@@ -389,6 +389,7 @@ fn page() -> String {
         section("## `[grid]`", "grid", &sources, "GridConfig", &config.grid),
         section("## `[capacity]`", "capacity", &own, "CapacityConfig", &config.capacity),
         section("## `[watts]`", "watts", &savings, "Watts", &config.watts),
+        section("## `[power]`", "power", &own, "PowerConfig", &config.power),
         section("## `[federation]`", "federation", &own, "FederationConfig", &config.federation),
         section("## `[defaults]`", "defaults", &own, "DefaultsConfig", &config.defaults),
         section("## `[limits]`", "limits", &own, "LimitsConfig", &config.limits),

@@ -25,7 +25,7 @@
   <Card title="Power">
     <div class="columns tiles">
       {#each present as [metric, name] (metric)}
-        <Tile label={sentence(name)} value={watts(site.metrics[metric].value)} />
+        <Tile label={sentence(name)} value={watts(site.metrics[metric].value)} detail="now" />
       {/each}
     </div>
     {#if history && lines.length}

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use krake_model::Resources;
 use krake_model::jobs::WITH_NAMESPACE;
+use krake_savings::{Size, Watts};
 use krake_workload::custom::{group_of, is_optional, qualified_kind};
 use krake_workload::data::mounted_by;
 use krake_workload::hooks::HOOK;
@@ -77,6 +78,8 @@ pub struct Free {
     pub largest: Resources,
     /// Other resources, such as GPUs.
     pub others: BTreeMap<String, u64>,
+    /// The watts that its power limit leaves, and those of requests there.
+    pub power: Option<(f64, Watts)>,
 }
 
 impl Free {
@@ -98,11 +101,17 @@ impl Free {
             .is_some_and(|all| !all.is_empty())
             || !pod["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
                 .is_null();
+        let size = Size::of(&each.times(count), std::slice::from_ref(job));
+        let power = self
+            .power
+            .map(|(left, watts)| (left - watts.watts(&size), watts));
         let fits = !is_picky
+            && power.is_none_or(|(left, _)| left >= 0.0)
             && each.fits(&self.largest)
             && each.times(count).fits(&self.all)
             && (others.iter()).all(|(name, amount)| self.others.get(name) >= Some(amount));
         if fits {
+            self.power = power;
             self.all = self.all.saturating_sub(&each.times(count));
             for (name, amount) in others {
                 self.others.entry(name).and_modify(|free| *free -= amount);

@@ -162,16 +162,27 @@ fn beside_services_only_the_jobs_leave_that_cannot_start() {
         all: room,
         largest: room,
         others: BTreeMap::new(),
+        power: None,
     };
     let mut objects = Vec::from(web());
     objects.push(job("pending", json!({})));
-    let mut chooser = Chooser::new(&objects, &[], &Value::Null, Home::OneOfSeveral(free));
+    let mut chooser = Chooser::new(
+        &objects,
+        &[],
+        &Value::Null,
+        Home::OneOfSeveral(free.clone()),
+    );
     let mut gpu = job("gpu", json!({}));
     gpu["spec"]["template"]["spec"]["containers"][0]["resources"]["limits"] =
         json!({"nvidia.com/gpu": 1});
     let small = job("a", json!({}));
     let notes = [&gpu, &small, &small, &small].map(|job| chooser.choose(job).to_string());
     assert_eq!(notes, ["alone", "services", "services", "alone"]);
+    let power = Some((25.0, krake_savings::Watts::default()));
+    let capped = Home::OneOfSeveral(Free { power, ..free });
+    let mut chooser = Chooser::new(&objects, &[], &Value::Null, capped);
+    let notes = [&small, &small].map(|job| chooser.choose(job).to_string());
+    assert_eq!(notes, ["services", "alone"]);
 }
 
 #[test]

@@ -1,13 +1,15 @@
 //! `set`: shows and changes where an application runs, and what happens to its data.
 
 use clap::Args;
+use krake_model::command::Action;
 use krake_model::condition::ConditionType;
 use krake_model::plain::APP;
 
 use super::settings::{Settings, lines};
 use super::{Common, has_pods, manifests, read, subject};
 use crate::cli::applications::key_of;
-use crate::cli::report::Outcome;
+use crate::cli::exit::Exit;
+use crate::cli::report::{Outcome, Report};
 use crate::cli::session::Session;
 use crate::cli::wait::{self, Deadline, Goal, Target};
 
@@ -100,6 +102,22 @@ pub async fn run(session: &Session, arguments: &SetArgs) -> Outcome {
     let goals = [goal].into_iter().chain(standby);
     for goal in goals.filter(|_| common.wait && has_pods(&app)) {
         wait::before(session, vec![target.clone()], &goal, &deadline).await?;
+    }
+    if common.wait && has_pods(&app) && settings.sites.is_some() {
+        let app = read(session, &target).await?;
+        let sites = app["status"]["sites"]
+            .as_str()
+            .and_then(|it| it.split_once('/'));
+        if let Some((ready, wanted)) = sites.filter(|(ready, wanted)| ready != wanted) {
+            let text = format!("the policy is set, but only {ready} of {wanted} sites run it");
+            let help = format!(
+                "{} says what the other sites lack",
+                target.key().command(Action::Why)
+            );
+            return Err(Report::new(Exit::Unplaceable, "unplaceable", text)
+                .help(help)
+                .into());
+        }
     }
     Ok(())
 }

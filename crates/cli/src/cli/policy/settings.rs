@@ -56,7 +56,7 @@ pub struct Settings {
     weight: Vec<(String, f64)>,
     /// Run at this many sites, or at all that are allowed
     #[arg(long, value_name = "N|all", value_parser = sites)]
-    sites: Option<Value>,
+    pub(super) sites: Option<Value>,
     /// At several sites: run Jobs and hooks at one of them, or at each [default: once, if there are
     /// only hooks and no volumes]
     #[arg(long, value_name = "once|each", value_parser = ["once", "each"], hide_possible_values = true)]

@@ -244,6 +244,23 @@ impl Power {
         }
     }
 
+    /// What a waiting Job needs to start: one pod, if all of them would exceed the limit alone.
+    pub(super) fn least_of(&self, workload: &Workload, needs: Resources) -> Resources {
+        let Some(limit) = self.limit() else {
+            return needs;
+        };
+        let watts = self
+            .levers
+            .lock()
+            .watts_of(&workload.components, Some(&needs));
+        let mut whole = needs_of(&workload.components).unwrap_or_default();
+        if watts <= limit || !runs_once(&whole) || whole.turns.len() != 1 {
+            return needs;
+        }
+        whole.take_turns(|_| false);
+        whole.resources
+    }
+
     /// Notes what an application draws that has to leave.
     pub(super) fn note_leaver(&self, workload: &Workload, watts: f64) {
         let described = self.levers.lock().watts_of(&workload.components, None);
@@ -256,7 +273,8 @@ impl Power {
     pub(super) fn width_of(&self, uid: AppUid, manifests: &[Value]) -> Option<u64> {
         let (limit, needs) = (self.limit()?, needs_of(manifests).ok()?);
         (runs_once(&needs) && needs.resources.pods > 1).then_some(())?;
-        let (whole, mut others) = (self.levers.lock().watts_of(manifests, None), self.draws());
+        let whole = self.levers.lock().watts_of(manifests, None);
+        let mut others = self.draws();
         others.remove(&Some(uid));
         let left = limit - others.values().map(|one| one.watts).sum::<f64>();
         let mut narrowed = self.narrowed.lock();

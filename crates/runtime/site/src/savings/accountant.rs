@@ -18,7 +18,7 @@ use tokio::time::MissedTickBehavior;
 
 use super::outbox::Outbox;
 use super::residents::{Payer, Surroundings, hash, stamp_of};
-use super::stored::{day_key, days, group_of, run_key, runs, watts_key, watts_of};
+use super::stored::{day_key, days, group_of, run_key, runs, watts_of};
 use crate::agent::{Agent, RunningJob, SiteBackend};
 
 /// The pause before the catalog is asked again for its newest state.
@@ -77,7 +77,7 @@ impl Accountant {
             if let Some(watts) = watts.take() {
                 outbox.send([(
                     group_of(catalog, site),
-                    watts_key(site).into(),
+                    records::savings_watts(site).into(),
                     records::write(&watts),
                 )]);
             }

@@ -5,7 +5,7 @@
 
 use krake_model::{AppKey, GroupId};
 use krake_node_catalog::catalog::{Catalog, parse};
-use krake_node_catalog::records::{self, Home, Key, SAVINGS_RUNS, SAVINGS_WATTS};
+use krake_node_catalog::records::{self, Home, Key, SAVINGS_RUNS};
 use krake_savings::{Day, Run, Watts, site_of};
 
 /// The group with the days and the watts of a place.
@@ -16,10 +16,6 @@ pub(super) fn group_of(catalog: &Catalog, place: &str) -> GroupId {
 /// The same for a key.
 fn home_of(place: &str) -> Home {
     Home::App(AppKey::new("", site_of(place)))
-}
-
-pub(super) fn watts_key(site: &str) -> Key<Watts> {
-    Key::new(home_of(site), format!("{SAVINGS_WATTS}{site}"))
 }
 
 pub(super) fn day_key(place: &str, start: i64) -> Key<Day> {
@@ -41,7 +37,7 @@ pub(super) fn run_key(run: &Run) -> String {
 
 /// The watts of any site, from this node's replica.
 pub fn watts_of(catalog: &Catalog, site: &str) -> Watts {
-    let stored = catalog.read(&watts_key(site));
+    let stored = catalog.read(&records::savings_watts(site));
     stored.map(|(watts, _)| watts).unwrap_or_default()
 }
 

@@ -171,7 +171,8 @@ impl Capacity {
     /// Reserves capacity for a ticket if it fits.
     async fn try_ticket(&self, backend: &SiteBackend, waiter: Waiter) -> Result<Fit, BackendError> {
         self.check_open(backend, &waiter.ticket)?;
-        let objection = self.power_objection(backend, &waiter.workload, waiter.ticket.needs)(&[]);
+        let least = self.power.least_of(&waiter.workload, waiter.ticket.needs);
+        let objection = self.power_objection(backend, &waiter.workload, least)(&[]);
         if objection.is_some() || !self.fits_now(backend, &waiter).await? {
             return Ok(Fit::Full);
         }

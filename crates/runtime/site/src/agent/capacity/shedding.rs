@@ -58,6 +58,13 @@ fn belongs(assign: &Assigned, is_here: impl Fn(&Target) -> bool) -> bool {
         .any(is_here)
 }
 
+fn name_of(app: &AppKey) -> String {
+    app.job().map_or_else(
+        || app.to_string(),
+        |job| format!("the Job {}/{job}", app.namespace),
+    )
+}
+
 impl Capacity {
     /// Whether the limit applies to a workload that asks for capacity.
     pub(super) fn is_new_work(&self, backend: &SiteBackend, workload: &Workload) -> bool {
@@ -156,7 +163,7 @@ impl Capacity {
             .filter(|one| gone.iter().all(|gone| gone.uid != one.uid));
         let rest = staying
             .clone()
-            .map(|one| (residents[&one.uid].workload.app.to_string(), one.watts));
+            .map(|one| (name_of(&residents[&one.uid].workload.app), one.watts));
         let mut rest =
             Vec::from_iter(rest.chain([("pods without an application".to_owned(), unowned)]));
         rest.retain(|(_, watts)| *watts > 0.0);

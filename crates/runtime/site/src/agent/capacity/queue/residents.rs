@@ -161,7 +161,8 @@ impl Capacity {
             return Ok((prospect, Vec::new()));
         };
         let is_within = self.limit_without(backend, ticket.uid, needs);
-        let objection = self.power_objection(backend, workload, needs);
+        let objection =
+            self.power_objection(backend, workload, self.power.least_of(workload, needs));
         let is_allowed = move |gone: &[AppUid]| is_within(gone) && objection(gone).is_none();
         let [leaving, jobs] =
             [leaving, jobs].map(|all| Vec::from_iter(all.iter().map(|it| it.uid)));

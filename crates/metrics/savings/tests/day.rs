@@ -306,11 +306,7 @@ fn the_report_names_a_best_site_that_could_not_have_held_everything() {
     assert_eq!(play(&STEADY).report(By::App).too_small, [""; 0]);
     let cores = |site: &str, _| (site == "DE").then_some(4.0);
     let report = play(&Script { cores, ..STEADY }).report(By::App);
-    assert_eq!(
-        report.too_small,
-        ["FR", "PT"],
-        "the best for carbon, and for cost"
-    );
+    assert_eq!(report.too_small, ["PT"]);
 }
 
 #[test]

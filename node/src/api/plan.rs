@@ -16,6 +16,7 @@ use krake_kube_api::error::escaped;
 use krake_kube_api::service::query::freshness;
 use krake_kube_api::service::with_staleness;
 use krake_model::decision::{DecisionRecord, Target, Trigger, Verdict};
+use krake_model::metric::POWER_LIMIT;
 use krake_model::several::Variant;
 use krake_model::{AppKey, AppUid, ApplicationSpec, Resources};
 use krake_node_catalog::catalog::Catalog;
@@ -358,7 +359,25 @@ async fn answer(parts: &ApiParts, mut question: Question) -> Planned {
     let named = warnings
         .iter()
         .map(|warning| escaped(&format!("{}: {warning}", app.name)));
-    let moves = (question.is_why && slots.is_empty()).then(|| restricted(&question, &memory));
+    let mut moves = (question.is_why && slots.is_empty()).then(|| restricted(&question, &memory));
+    if let Some(Problem {
+        sites,
+        needs,
+        current,
+        ..
+    }) = &mut moves
+    {
+        // Only the site knows what its power limit leaves for this application.
+        let others = sites
+            .iter_mut()
+            .filter(|site| current.as_ref() != Some(&site.target));
+        let capped = others.filter(|site| !site.lost && site.metrics.contains_key(POWER_LIMIT));
+        let asked = capped.map(async |site| {
+            let why = refusal(parts, &question, &site.target, needs.resources).await;
+            site.refusals.extend(why);
+        });
+        join_all(asked).await;
+    }
     let alarm = krake_owner::transfers::open_alarm(&question.app);
     let alarm = alarm.map(|(_, text)| format!("only when you decide, because {text}"));
     Planned {

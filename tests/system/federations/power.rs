@@ -85,6 +85,9 @@ fn a_limit_stops_jobs_then_moves_services_and_a_demand_draws_jobs() {
     assert!(doctor.contains("power limit of 10 W"), "{doctor}");
     assert_eq!(runs.all().len(), 14 + 3 + 2, "nothing has left twice");
 
+    let why = succeeded(&ctl(&net, "why web"));
+    assert!(!why.contains("soon, to stockholm"), "{why}");
+
     let mut newer = service("fixed", &json!({"enabled": false}));
     newer["spec"]["source"]["manifests"][0]["spec"]["replicas"] = 3.into();
     succeeded(&node(&net).apply(&newer));

@@ -295,6 +295,10 @@ pub async fn run(session: &Session, arguments: &ReportArgs) -> Outcome {
         );
         session.ui.note(&note);
     }
+    if answer["total"]["coreHours"].is_null() {
+        let note = "This node is too old to count core-hours, GiB-hours and GPU-hours: ask an upgraded one.";
+        session.ui.note(note);
+    }
     match arguments.output {
         Output::Json => session.ui.out(&Format::Json.print(&answer)),
         Output::Csv => session.ui.out(&report.to_csv().replace("\r\n", "\n")),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::{RawQuery, Request, State};
 use axum::response::{IntoResponse as _, Response};
-use futures::future::join_all;
+use futures::future::{OptionFuture, join_all};
 use futures::{FutureExt as _, StreamExt as _, stream};
 use http::StatusCode;
 use krake_answers::health;
@@ -269,6 +269,25 @@ async fn decide_slots(parts: &ApiParts, question: &Question, slots: &Slots) -> P
     }
 }
 
+/// Adds the refusals of the other sites that have a power limit. Only they know what it leaves.
+async fn within_power(parts: &ApiParts, question: &Question, mut problem: Problem) -> Problem {
+    let (current, needs) = (problem.current.as_ref(), problem.needs.resources);
+    let others = problem
+        .sites
+        .iter_mut()
+        .filter(|site| current != Some(&site.target));
+    let capped = others.filter(|site| !site.lost && site.metrics.contains_key(POWER_LIMIT));
+    let mut asked = Vec::new();
+    for site in capped {
+        asked.push(async move {
+            let why = refusal(parts, question, &site.target, needs).await;
+            site.refusals.extend(why);
+        });
+    }
+    join_all(asked).await;
+    problem
+}
+
 /// Decides about an application, and warns about its data, its wishes and its traffic.
 async fn answer(parts: &ApiParts, mut question: Question) -> Planned {
     let (federation, app) = (&parts.federation, &question.app.app.clone());
@@ -359,25 +378,8 @@ async fn answer(parts: &ApiParts, mut question: Question) -> Planned {
     let named = warnings
         .iter()
         .map(|warning| escaped(&format!("{}: {warning}", app.name)));
-    let mut moves = (question.is_why && slots.is_empty()).then(|| restricted(&question, &memory));
-    if let Some(Problem {
-        sites,
-        needs,
-        current,
-        ..
-    }) = &mut moves
-    {
-        // Only the site knows what its power limit leaves for this application.
-        let others = sites
-            .iter_mut()
-            .filter(|site| current.as_ref() != Some(&site.target));
-        let capped = others.filter(|site| !site.lost && site.metrics.contains_key(POWER_LIMIT));
-        let asked = capped.map(async |site| {
-            let why = refusal(parts, &question, &site.target, needs.resources).await;
-            site.refusals.extend(why);
-        });
-        join_all(asked).await;
-    }
+    let moves = (question.is_why && slots.is_empty()).then(|| restricted(&question, &memory));
+    let moves = OptionFuture::from(moves.map(|it| within_power(parts, &question, it))).await;
     let alarm = krake_owner::transfers::open_alarm(&question.app);
     let alarm = alarm.map(|(_, text)| format!("only when you decide, because {text}"));
     Planned {

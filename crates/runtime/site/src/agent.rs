@@ -48,6 +48,7 @@ use self::holder::Holder;
 pub use self::holder::offers::{Intent, Untaken};
 use self::jobs::Jobs;
 pub use self::jobs::RunningJob;
+pub(crate) use self::jobs::account_named;
 use self::leases::Leases;
 use self::movers::Movers;
 use self::outbox::Outbox;

@@ -15,7 +15,6 @@ use krake_spec::Defaults;
 use self::accountant::Accountant;
 use crate::agent::Agent;
 
-pub(crate) use self::residents::account_named;
 pub use self::stored::{days, runs, watts_of};
 
 /// Starts the tasks, which run until the program ends.

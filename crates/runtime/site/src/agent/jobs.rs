@@ -23,7 +23,6 @@ use super::context::{Context, part};
 use super::outbox::Outbox;
 use super::power::Power;
 use super::{CopyKey, SiteBackend};
-use crate::savings::account_named;
 
 /// The longest pause while a Job waits. No event tells the agent of a new forecast, or that a user
 /// wants the Job to start.
@@ -37,6 +36,14 @@ pub struct RunningJob {
     pub account: AppUid,
     /// For how many milliseconds it has waited.
     pub waited: u64,
+}
+
+/// The identity of an account that is no application. It is the same after a restart.
+pub(crate) fn account_named(name: &str) -> AppUid {
+    let hash = blake3::hash(name.as_bytes());
+    AppUid::new(uuid::Uuid::from_bytes(std::array::from_fn(|at| {
+        hash.as_bytes()[at]
+    })))
 }
 
 part! {

@@ -19,7 +19,7 @@ use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::stored::runs_prefix;
-use crate::agent::RunningJob;
+use crate::agent::{RunningJob, account_named};
 
 /// How far the clocks of two sites may differ, in milliseconds.
 const CLOCKS_DIFFER_MS: i64 = 3_600_000;
@@ -28,14 +28,6 @@ pub(super) fn hash(value: impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);
     hasher.finish()
-}
-
-/// The identity of an account that is no application. It is the same after a restart.
-pub(crate) fn account_named(name: &str) -> AppUid {
-    let hash = blake3::hash(name.as_bytes());
-    AppUid::new(uuid::Uuid::from_bytes(std::array::from_fn(|at| {
-        hash.as_bytes()[at]
-    })))
 }
 
 /// A number that changes when applications may be allowed at other places than before.

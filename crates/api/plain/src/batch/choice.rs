@@ -9,6 +9,7 @@ use krake_workload::custom::{group_of, is_optional, qualified_kind};
 use krake_workload::data::mounted_by;
 use krake_workload::hooks::HOOK;
 use krake_workload::needs::has_data;
+use krake_workload::needs::needs_of;
 use krake_workload::pods::pods_of;
 use krake_workload::requests::Requests;
 use krake_workload::shipped::{has_ended, manifest_of, origin};
@@ -83,6 +84,13 @@ pub struct Free {
 }
 
 impl Free {
+    /// The power that is left beside a Job.
+    fn power_without(&self, job: &Value) -> Option<(f64, Watts)> {
+        let ((left, watts), job) = (self.power?, std::slice::from_ref(job));
+        let needs = needs_of(job).unwrap_or_default().resources;
+        Some((left - watts.watts(&Size::of(&needs, job)), watts))
+    }
+
     /// Takes the capacity for a Job, if it is certain to be there.
     fn take(&mut self, job: &Value) -> bool {
         let Ok(Some(pods)) = pods_of(job) else {
@@ -101,10 +109,7 @@ impl Free {
             .is_some_and(|all| !all.is_empty())
             || !pod["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
                 .is_null();
-        let size = Size::of(&each.times(count), std::slice::from_ref(job));
-        let power = self
-            .power
-            .map(|(left, watts)| (left - watts.watts(&size), watts));
+        let power = self.power_without(job);
         let fits = !is_picky
             && power.is_none_or(|(left, _)| left >= 0.0)
             && each.fits(&self.largest)
@@ -175,10 +180,12 @@ impl<'a> Chooser<'a> {
             // The Services exist nowhere until this Job takes them along.
             home = Home::Only;
         } else if let Home::OneOfSeveral(free) = &mut home {
-            let is_pending =
-                |job: &&Value| !has_ended(job) && job["status"]["ready"].as_u64().unwrap_or(0) == 0;
-            for job in of_kind("Job").filter(is_pending) {
-                free.take(job);
+            for job in of_kind("Job").filter(|job| !has_ended(job)) {
+                match job["status"]["ready"].as_u64().unwrap_or(0) {
+                    0 => _ = free.take(job),
+                    // The report may lack it, and no site checks the power of a Job that stays.
+                    _ => free.power = free.power_without(job),
+                }
             }
         }
         Self {

@@ -178,7 +178,8 @@ fn beside_services_only_the_jobs_leave_that_cannot_start() {
     let small = job("a", json!({}));
     let notes = [&gpu, &small, &small, &small].map(|job| chooser.choose(job).to_string());
     assert_eq!(notes, ["alone", "services", "services", "alone"]);
-    let power = Some((25.0, krake_savings::Watts::default()));
+    objects.push(with(job("ready", json!({})), "status", json!({"ready": 1})));
+    let power = Some((35.0, krake_savings::Watts::default()));
     let capped = Home::OneOfSeveral(Free { power, ..free });
     let mut chooser = Chooser::new(&objects, &[], &Value::Null, capped);
     let notes = [&small, &small].map(|job| chooser.choose(job).to_string());

@@ -139,7 +139,7 @@ fn peer_addresses(config: &Config) -> anyhow::Result<Vec<SocketAddr>> {
 }
 
 /// The runtime for connections of members and of the API. It has one thread, which wakes no other
-/// one to share its work: that makes 7 to 9 % more writes a second (docs/adr/0015). Long
+/// one to share its work: that makes 7 to 9 % more writes a second (ADR 0015). Long
 /// computations run elsewhere, because they would hold up all connections.
 ///
 /// # Errors

@@ -91,7 +91,7 @@
 //!
 //! Begin with `command.rs`, which shows what a client can ask. Then follow a write through
 //! `host/proposals.rs`, `engine.rs`, `replica.rs` ([a round](#a-round)), `core.rs` and
-//! `group/rounds.rs` to `machine.rs`. `docs/algorithms/` describes the algorithms, and
+//! `group/rounds.rs` to `machine.rs`. `docs/internals/algorithms/` describes the algorithms, and
 //! what always holds.
 //!
 //! Modules only use modules above them in this table. A directory has the parts of the module of

@@ -1,5 +1,5 @@
 //! Sealed namespaces trust their *holders*, and nothing in the catalog. The reasons are in
-//! `docs/adr/0023-sealed-namespaces.md`.
+//! `docs/internals/adr/0023-sealed-namespaces.md`.
 //!
 //! - [`signed`]: signatures with the keys of nodes, and with the recovery key
 //! - [`seal`]: the record with the holders, the tokens and the wrapped keys

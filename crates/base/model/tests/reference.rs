@@ -12,7 +12,7 @@ const COLUMNS: usize = 98;
 const HEAD: &str = "# Application
 
 Every field of an Application's `spec`. This page is generated from the schema that nodes serve, so
-`kubectl explain application.spec` says the same. [The life of an application](lifecycle.md)
+`kubectl explain application.spec` says the same. [The life of an application](../lifecycle.md)
 explains the status.
 ";
 
@@ -84,7 +84,7 @@ fn describe(page: &mut String, path: &str, schema: &Value) -> std::fmt::Result {
 fn the_reference_has_every_field() {
     let mut page = HEAD.to_owned();
     describe(&mut page, "spec", ApplicationSpec::schema()).unwrap();
-    assert_current("application.md", &page);
+    assert_current("reference/application.md", &page);
 }
 
 const CONDITIONS_HEAD: &str = "# Conditions and events

@@ -2,7 +2,7 @@
 //!
 //! This file keeps the tickets. `order.rs` sorts them, `round.rs` gives capacity to those that fit,
 //! and `prospects.rs` says what has to end for the others. All of it is memory: owners renew their
-//! tickets, and so rebuild a queue after a restart. See `docs/algorithms/queues.md`.
+//! tickets, and so rebuild a queue after a restart. See `docs/internals/algorithms/queues.md`.
 
 mod order;
 mod prospects;

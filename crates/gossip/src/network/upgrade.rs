@@ -135,7 +135,7 @@ impl Dialler {
     pub(super) fn new(key: &identity::Keypair) -> Result<Self, String> {
         let libp2p = tls::make_client_config(key, None).map_err(|error| error.to_string())?;
         // By default the library prefers ChaCha20, which takes four times as long on CPUs with AES
-        // instructions (docs/adr/0015).
+        // instructions (docs/internals/adr/0015).
         let provider = CryptoProvider {
             cipher_suites: vec![aws_lc_rs::cipher_suite::TLS13_AES_128_GCM_SHA256],
             ..aws_lc_rs::default_provider()

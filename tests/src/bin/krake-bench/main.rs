@@ -1,5 +1,5 @@
 //! The benchmark: a federation on this machine, compared with other systems in the same run.
-//! `--help` lists the scenarios. Each of them prints rows of a table for `docs/benchmarks.md`.
+//! `--help` lists the scenarios. Each prints rows of a table for `docs/internals/benchmarks.md`.
 #![allow(
     clippy::print_stdout,
     clippy::print_stderr,
@@ -545,7 +545,7 @@ async fn until_gone(api: &Api<DynamicObject>, name: &str) {
 /// Measure Krake, compared with etcd or with the API servers of the sites
 ///
 /// Run it with `cargo run --profile production -p krake-tests --bin krake-bench`. Each scenario
-/// prints rows of the tables in docs/benchmarks.md. All scenarios take over two hours; do not use
+/// prints rows for docs/internals/benchmarks.md. All scenarios take over two hours; do not use
 /// the machine for anything else meanwhile.
 #[derive(Debug, Parser)]
 #[command(version, args_conflicts_with_subcommands = true)]

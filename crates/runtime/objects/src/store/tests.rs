@@ -243,7 +243,7 @@ async fn objects_without_a_replica_here_are_unknown_and_not_absent() {
     assert!(listed.unwrap().items.is_empty());
 }
 
-/// docs/catalog-api.md promises this, and krakectl relies on it.
+/// docs/reference/catalog-api.md promises this, and krakectl relies on it.
 #[test]
 fn only_a_write_that_did_nothing_may_be_repeated() {
     let group = GroupId::META;

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use http::Method;
-use krake_tests::apps::{app, ctl, ctl_with, kept, node, ready_at};
+use krake_tests::apps::{app, ctl, ctl_with, kept, node, ready_at, runs_only_at};
 use krake_tests::{Testnet, refused, succeeded, wait_for};
 use serde_json::{Value, json};
 
@@ -219,4 +219,38 @@ fn a_deletion_reaches_only_the_claim_that_its_user_has_named() {
     a_namesake_stays_and_so_does_a_claim_in_use(&net);
     the_data_that_a_move_has_left_is_no_claim(&net);
     beside_a_silent_site_a_claim_needs_the_name_of_its_site(&net);
+}
+
+#[test]
+fn a_pod_that_another_pod_has_created_is_listed_also_after_a_move() {
+    let net = Testnet::small(&["--sites", "3", "--set", "defaults.overlap=1s"]);
+    let hub = workload("Deployment", "hub");
+    succeeded(&node(&net).apply(&hub));
+    runs_only_at(&net, "objects", "stockholm");
+    let notebook = json!({"apiVersion": "v1", "kind": "Pod", "spec": hub["spec"]["template"]["spec"],
+        "metadata": {"name": "notebook", "namespace": "krake-default"}});
+    succeeded(&net.site("stockholm").apply_in_cluster(&notebook));
+    let has_pods = |count: usize| {
+        wait_for("the notebook runs, and is listed", SOON, || {
+            let pods = items(&net, &["pods"]);
+            let found = pods
+                .iter()
+                .find(|one| one["metadata"]["name"] == "notebook")?;
+            (pods.len() == count && found["status"]["phase"] == "Running").then_some(())
+        });
+        succeeded(&node(&net).raw("/api/v1/namespaces/default/pods/notebook/log"));
+    };
+    has_pods(2);
+
+    succeeded(&ctl(&net, "move objects --to paris --wait"));
+    runs_only_at(&net, "objects", "paris");
+    has_pods(2);
+    node(&net).delete(&["pods", "notebook"]);
+    wait_for("it is gone at its site", SOON, || {
+        let at_site = ["pods", "notebook", "-n", "krake-default"];
+        net.site("stockholm")
+            .cluster_get(&at_site)
+            .is_none()
+            .then_some(())
+    });
 }

@@ -20,11 +20,12 @@ use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::adoption::adopted;
+use super::places::if_allowed;
 use super::projects::created_for;
 use super::{Inner, KubernetesBackend};
 use crate::cluster::{call, call_unless};
 use crate::kubevirt::{INSTANCE, console_of};
-use crate::ledger::UID_LABEL;
+use crate::ledger::{NAMESPACE_LABEL, UID_LABEL};
 use crate::movers::TRANSFER;
 use crate::movers::sidecar::{DEFAULT_CONTAINER, sole_neighbour};
 
@@ -133,6 +134,30 @@ impl Inner {
         Ok(found.is_some_and(|it| created_for(&it).is_some() && adopted(&it).is_none()))
     }
 
+    /// The namespaces of the cluster that can have pods to list, with those of the federation.
+    async fn places_with_pods(
+        &self,
+        apps: &Apps,
+        namespace: Option<&str>,
+    ) -> Result<BTreeMap<String, String>, BackendError> {
+        let used = apps.values();
+        let mut places =
+            BTreeMap::from_iter(used.map(|(app, place)| (place.clone(), app.namespace.clone())));
+        let selector = match namespace {
+            Some(_) if !places.is_empty() => return Ok(places),
+            Some(of) => format!("{NAMESPACE_LABEL}={of}"),
+            None => NAMESPACE_LABEL.to_owned(),
+        };
+        // Pods that other pods have created stay when the applications leave.
+        for left in if_allowed(self.labelled_namespaces(&selector).await)? {
+            let of = created_for(&left).filter(|of| namespace.is_none_or(|name| name == *of));
+            if let Some(of) = of.filter(|_| self.is_own(Some(left.labels()))) {
+                places.insert(left.name_any(), of.to_owned());
+            }
+        }
+        Ok(places)
+    }
+
     async fn pods(
         &self,
         namespace: Option<&str>,
@@ -140,9 +165,9 @@ impl Inner {
     ) -> Result<Vec<Instance>, BackendError> {
         let apps = self.apps_in(namespace).await?;
         let (resource, _) = self.cluster.resource("v1", "Pod").await?;
-        let places = BTreeMap::from_iter(apps.values().map(|(app, place)| (place, &app.namespace)));
+        let places = self.places_with_pods(&apps, namespace).await?;
         let mut pods = Vec::new();
-        for (place, of) in places {
+        for (place, of) in &places {
             let api = self.api(&resource, Some(place));
             let found = match name {
                 Some(name) => Vec::from_iter(call("reading a pod", api.get_opt(name)).await?),

@@ -42,7 +42,7 @@ impl Places {
 }
 
 /// An answer that the node has no right to counts as empty.
-fn if_allowed<T: Default>(answer: Result<T, BackendError>) -> Result<T, BackendError> {
+pub(super) fn if_allowed<T: Default>(answer: Result<T, BackendError>) -> Result<T, BackendError> {
     match answer {
         Err(error) if error.code == Code::Forbidden => Ok(T::default()),
         answer => answer,

@@ -9,6 +9,8 @@ use hyper_util::rt::TokioIo;
 use krake_access::identity::Principal;
 use krake_driver::{DependentKind, is_shown_as_claim};
 use krake_model::NodeId;
+use krake_model::plain::app_of;
+use krake_node_catalog::kinds::views;
 use krake_node_catalog::records::{self, Home, Prefix};
 use krake_node_catalog::volumes;
 use krake_node_federation::federation::Federation;
@@ -49,6 +51,29 @@ impl Sites {
             .collect()
     }
 
+    /// The working sites that a namespace has left. Pods that its pods have created stay there.
+    fn former(&self, namespace: Option<&str>) -> BTreeMap<NodeId, String> {
+        let catalog = &self.federation.catalog;
+        let known = namespace.map(|name| {
+            let key = records::placement_key(&app_of(name)).view::<views::Placement>();
+            let status = catalog.read(&key).map(|(one, _)| one.status);
+            let status = status.unwrap_or_default();
+            let last = status.decision.and_then(|one| Some(one.previous?.site));
+            let earlier = status.history.into_iter().filter_map(|one| one.previous);
+            let earlier = earlier.chain(last);
+            let claims = volumes::unowned(catalog, name).into_iter();
+            BTreeSet::from_iter(earlier.chain(claims.map(|one| one.target.site)))
+        });
+        let moment = self.federation.moment();
+        let working = (moment.sites().iter())
+            .filter(|one| !one.is_silent() && one.unhealthy.is_none())
+            .map(|one| &one.target);
+        working
+            .filter(|at| known.as_ref().is_none_or(|all| all.contains(&at.site)))
+            .map(|at| (at.node, at.site.clone()))
+            .collect()
+    }
+
     /// The sites that may have dependents of a kind. Claims outlast their applications, and so do the
     /// pods of Jobs.
     pub(super) fn having(
@@ -67,6 +92,7 @@ impl Sites {
                 .into_iter()
                 .map(|one| (one.node, one.site.name));
             sites.extend(members.filter(|(_, site)| used.contains(&**site)));
+            sites.extend(self.former(namespace));
         } else if kind == DependentKind::Claim {
             let prefix = records::object_key(volumes::PLURAL, namespace.unwrap_or_default(), "");
             let groups = catalog.shard_groups().into_iter();

@@ -84,3 +84,18 @@ fn a_stateful_set_that_is_created_again_gets_its_kept_volume() {
     count("applications", 0);
     assert_eq!(start(), first);
 }
+
+#[test]
+fn a_policy_that_is_applied_after_its_objects_has_one_manager() {
+    let net = Testnet::small(&["--sites", "1"]);
+    let settings = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "web"}});
+    succeeded(&node(&net).apply(&settings));
+    says(&net, "objects", "no site is chosen yet");
+    let policy = json!({"apiVersion": "krake.dev/v1", "kind": "Application", "metadata": {"name": "objects"},
+        "spec": {"source": {"namespace": {}}, "placement": {"require": ["country = DE"]}}});
+    succeeded(&node(&net).apply(&policy));
+    let stored = says(&net, "objects", r#""Placed""#);
+    let managers = stored["metadata"]["managedFields"].as_array().unwrap();
+    assert_eq!(managers.len(), 1, "{managers:?}");
+    succeeded(&ctl(&net, "doctor"));
+}

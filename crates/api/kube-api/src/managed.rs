@@ -23,7 +23,7 @@ use crate::error::{ApiError, Cause};
 use crate::json::fields_except;
 
 /// The manager that gets the fields of an object that existed before ownership was recorded.
-const BEFORE_FIRST_APPLY: &str = "before-first-apply";
+pub const BEFORE_FIRST_APPLY: &str = "before-first-apply";
 
 /// One entry of `metadata.managedFields`.
 #[derive(Debug, Clone, PartialEq)]

@@ -115,9 +115,19 @@ fn with_manifests(old: &Value, contents: &Contents, now: &str) -> Value {
         manifests.clear();
     }
     let waits = manifests.is_empty() && list(&old["status"], "copies").is_empty();
-    if waits && old["status"]["conditions"][0]["reason"] != Reason::NoWorkload {
+    // GitOps tools wait while `Ready` is false, so a policy that they apply first must not have it.
+    let kind = match waits && old["metadata"].get("managedFields").is_some() {
+        true => ConditionType::Placed,
+        false => ConditionType::Ready,
+    };
+    let noted = &old["status"]["conditions"][0];
+    let is_outdated = match noted["reason"] == Reason::NoWorkload {
+        true => noted["type"] != kind,
+        false => waits,
+    };
+    if is_outdated {
         new["status"] = json!({"phase": "Pending", "conditions": [{
-            "type": ConditionType::Ready, "status": "False",
+            "type": kind, "status": "False",
             "reason": Reason::NoWorkload, "lastTransitionTime": now,
             "message": "no object that runs with the namespace has pods, so no site is chosen yet",
         }]});
@@ -167,6 +177,23 @@ mod tests {
 
         contents.objects.pop();
         assert_eq!(manifests_of(&settle(&mut contents)).len(), 1, "data stays");
+    }
+
+    #[test]
+    fn a_policy_is_not_unready_before_its_namespace_has_pods() {
+        let policy = json!({"metadata": {"generation": 1, "managedFields": []},
+            "spec": {"source": {"namespace": {}, "manifests": []}}});
+        let mut contents = Contents {
+            application: Some(policy),
+            ..Contents::default()
+        };
+        let alone = settle(&mut contents);
+        assert!(ConditionType::Ready.of(&alone).is_none());
+        assert!(ConditionType::Placed.of(&alone).is_some());
+
+        contents.objects = with_pod().objects;
+        let ready = ConditionType::Ready.of(&settle(&mut contents)).cloned();
+        assert_eq!(ready.unwrap()["status"], "False");
     }
 
     #[test]

@@ -104,7 +104,8 @@ names! {
         RolledBack(&[(Ready, false), (Synced, false)]): "an earlier revision runs instead",
         RollingOut(&[(Ready, false)]): "a rollout at several sites is under way",
         Paused(&[(Ready, false)]): "a rollout at several sites is paused",
-        NoWorkload(&[(Ready, false)]): "no plain object of the namespace has pods",
+        NoWorkload(&[(Ready, false), (Placed, false)]):
+            "no plain object has pods; a policy that a client has written then has no `Ready`",
         Placed(&[(Placed, true)]): "it has a site",
         NoSuitableSite(&[(Placed, false)]): "no site fits",
         WaitsForData(&[(Placed, false)]): "the site with its data has left the federation",

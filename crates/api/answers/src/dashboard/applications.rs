@@ -4,7 +4,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use itertools::Itertools as _;
-use krake_model::condition::ConditionType::{JobsFailing, Ready, StartedWithoutData, WishesMet};
+use krake_model::condition::ConditionType::{
+    JobsFailing, Placed, Ready, StartedWithoutData, WishesMet,
+};
 use krake_model::condition::Reason;
 use krake_model::decision::Target;
 use krake_model::{AppKey, GroupId, Revision, Timestamp};
@@ -142,7 +144,7 @@ fn row(app: &AppKey, object: &Value, version: Revision, health: Health) -> event
     };
     let count = count.filter(|_| !matches!(&*health.phase, "Unknown" | "Refused"));
     let wishes = WishesMet.of(object).filter(|one| one["status"] == "False");
-    let ready = Ready.of(object);
+    let ready = Ready.of(object).or_else(|| Placed.of(object));
     let unready = ready.filter(|ready| ready["status"] != "True");
     let loss = StartedWithoutData.of(object);
     let failing = JobsFailing.of(object);

@@ -34,7 +34,8 @@ impl Rules<'_> {
             return self.deletion(ready.map_or("", |one| &one.message));
         }
         self.failed_jobs();
-        let is_empty = self.is_composed() && self.manifests.is_empty() && ready.is_some();
+        let is_empty =
+            self.is_composed() && self.manifests.is_empty() && !status.conditions.is_empty();
         if is_empty || self.batch.is_some_and(Progress::has_ended) && !self.has_open_hook() {
             return;
         }

@@ -49,6 +49,7 @@ pub fn summary(object: &Value) -> String {
     }
     let message = ConditionType::Ready
         .of(object)
+        .or_else(|| ConditionType::Placed.of(object))
         .filter(|condition| text(condition, "/status") != "True")
         .map(|condition| text(condition, "/message"))
         .unwrap_or_default();

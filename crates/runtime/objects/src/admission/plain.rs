@@ -1,5 +1,6 @@
 //! Checks and completes the plain objects that clients write, and the Application that runs them.
 
+use krake_kube_api::managed::BEFORE_FIRST_APPLY;
 use krake_kube_api::{ApiError, Cause, Kind};
 use krake_model::ids::is_dns_label;
 use krake_model::plain::{APP, app_of};
@@ -230,6 +231,10 @@ pub(crate) fn application(
             return refuse("spec.source.manifests", why.to_owned());
         }
         object["spec"]["source"]["manifests"] = kept.into();
+        // A node may have created it a moment before. Flux would take that manager for drift.
+        if let Some(Value::Array(managers)) = object.pointer_mut("/metadata/managedFields") {
+            managers.retain(|one| one["manager"] != BEFORE_FIRST_APPLY);
+        }
         return Ok(());
     }
     if old.is_none() && name == APP && stored::example(catalog, namespace).is_some() {

@@ -20,6 +20,17 @@ use crate::client::{Resource, encode};
 /// Time between two pings on a quiet connection, so that proxies do not close it.
 const PING: std::time::Duration = std::time::Duration::from_secs(5);
 
+/// The words with which users of kubectl name a workload, as in `deploy/web`.
+const WORKLOADS: [&str; 7] = [
+    "daemonset",
+    "deploy",
+    "deployment",
+    "ds",
+    "pod",
+    "statefulset",
+    "sts",
+];
+
 /// Which pods a command is for.
 #[derive(Debug, Args)]
 pub struct Choice {
@@ -169,6 +180,13 @@ impl Choice {
             (Err(_), None) if self.release(session).await.is_some() => {
                 let why = app_of(namespace).command(Action::Why);
                 return report.help(format!("{why} says what it waits for")).into();
+            }
+            (Err(_), None) if WORKLOADS.contains(&namespace) => {
+                let help = format!(
+                    "`{namespace}` is read as a namespace: name an application or a Helm release, or use kubectl for {}",
+                    self.app
+                );
+                return report.help(help).into();
             }
             (Err(error), None) => return error.into(),
             (Err(_), Some(path)) => {

@@ -25,6 +25,8 @@ use super::json::Answer;
 
 /// How far a clock may be off. Reports take some seconds, and invitations allow two minutes.
 const CLOCK_OFF_MAX: Duration = Duration::from_secs(60);
+/// The age at which the report of a node that answers is overdue, unless the federation is large.
+const REPORT_AGE_MAX: Duration = Duration::from_secs(60);
 /// How long a site may take to answer.
 const ANSWER_TIME: Duration = Duration::from_secs(2);
 /// The most applications that are named.
@@ -48,6 +50,11 @@ pub(super) async fn show(State(shared): State<ApiState>) -> Answer {
         is_heard.then(|| (member.site.name.clone(), offset))
     });
     let mut findings = of_clocks(&federation.site, offsets.collect());
+    let heard = members
+        .iter()
+        .filter(|one| !unheard.contains_key(&one.node));
+    let ages = heard.filter_map(|one| Some((&*one.site.name, seen.get(&one.node)?.age(here))));
+    findings.extend(ages.filter_map(|(site, age)| of_report(site, age, members.len())));
     findings.extend(of_sources(
         &federation.site,
         shared.parts.reporter.values().sources(),
@@ -180,6 +187,16 @@ fn of_assignments(federation: &Federation) -> Vec<Finding> {
     findings.take(APPLICATIONS_MAX).collect()
 }
 
+/// The finding for a node that answers, but no longer reports on its site.
+fn of_report(site: &str, age: Duration, members: usize) -> Option<Finding> {
+    let is_overdue = age > REPORT_AGE_MAX.max(6 * krake_gossip::report_interval(members));
+    let age = humantime::format_duration(Duration::from_secs(age.as_secs()));
+    is_overdue.then(|| Finding::new(
+        format!("the node of {site} answers, but has not reported for {age}: its capacity, metrics and applications may differ from what is shown"),
+        "restart that node, and report the fault with its log; its applications keep running. If its `limits.report_interval` is that long, shorten it",
+    ).at(site))
+}
+
 /// The findings about clocks: those that differ from the middle one of all. Of two clocks, neither
 /// is known to be right, and the other site's is named.
 fn of_clocks(own: &str, others: Vec<Offset>) -> Vec<Finding> {
@@ -246,6 +263,14 @@ mod tests {
     use krake_node_catalog::catalog::put;
 
     use super::*;
+
+    #[test]
+    fn a_report_is_overdue_after_a_minute_or_later_in_a_large_federation() {
+        let found = |seconds, members| of_report("lund", Duration::from_secs(seconds), members);
+        assert_eq!((found(59, 5), found(100, 1000)), (None, None));
+        let problem = found(90, 5).unwrap().problem;
+        assert!(problem.contains("lund answers, but has not reported for 1m 30s"));
+    }
 
     fn told(offsets: &[(&str, i64)]) -> Vec<String> {
         let offsets = offsets

@@ -114,7 +114,7 @@ pub(super) enum Command {
     ///
     /// To set values, call this command regularly from the program that measures them, for example
     /// every few minutes. The units are those of the configuration. The values apply until the node
-    /// restarts; then those in the configuration apply again.
+    /// restarts; then those in the configuration apply again. Without one there, a power limit stays.
     Metrics {
         /// Metrics to change, or `test`; then any configuration key as --KEY VALUE
         #[arg(

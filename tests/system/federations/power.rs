@@ -210,3 +210,33 @@ fn an_application_that_only_one_site_can_run_saves_and_loses_nothing() {
         assert_eq!(total["baselines"][baseline], total["actual"], "{baseline}");
     }
 }
+
+#[test]
+fn beside_services_the_limit_admits_and_stops_jobs() {
+    let net = Testnet::small(&["--sites", "3"]);
+    let runs = Runs::record(&net);
+    let mut web = service("web", &json!({}))["spec"]["source"]["manifests"][0].take();
+    web["metadata"]["namespace"] = "lab".into();
+    let name = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web", "namespace": "lab"},
+        "spec": {"selector": {"work": "web"}, "ports": [{"port": 80}]}});
+    let mut timed = job("lab", "timed", CPU_MILLIS, LONG);
+    timed["metadata"]["annotations"]["krake.dev/duration"] = "1h".into();
+    let at_home = || running(&runs, "stockholm").len();
+    let all_run = |count: usize| {
+        until("all pods run", || {
+            runs.all().iter().filter(|run| run.end.is_none()).count() == count
+        });
+    };
+    succeeded(&node(&net).apply(&name));
+    succeeded(&node(&net).apply(&web));
+    all_run(2);
+    submit(&net, "a", 2, LONG);
+    all_run(4);
+    assert_eq!(at_home(), 4);
+
+    steer(&net, "stockholm", "limit", 70.0);
+    until("one Job has given way", || at_home() == 3);
+    succeeded(&node(&net).apply(&timed));
+    all_run(5);
+    assert_eq!(at_home(), 3);
+}

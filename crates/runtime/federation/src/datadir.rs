@@ -341,19 +341,20 @@ impl DataDir {
         Ok(())
     }
 
-    /// The power limit that was noted last.
-    pub fn power_limit(&self) -> Option<f64> {
-        let text = std::fs::read_to_string(self.path.join(POWER_LIMIT)).ok()?;
-        text.parse().ok().filter(|watts: &f64| watts.is_finite())
+    /// The power limit that was noted last, with its later values.
+    pub fn power_limit(&self) -> Option<(f64, Vec<(Timestamp, f64)>)> {
+        serde_json::from_slice(&std::fs::read(self.path.join(POWER_LIMIT)).ok()?).ok()
     }
 
-    /// Notes the power limit, so that a restart does not lift it.
+    /// Notes the power limit and its later values, so that a restart does not lift it.
     ///
     /// # Errors
     /// When the file cannot be written.
-    pub fn note_power_limit(&self, watts: Option<f64>) -> Result<(), DataDirError> {
-        let text = watts.map(|watts| watts.to_string());
-        self.write(POWER_LIMIT, text.unwrap_or_default().as_bytes())
+    pub fn note_power_limit(
+        &self,
+        limit: Option<(f64, Vec<(Timestamp, f64)>)>,
+    ) -> Result<(), DataDirError> {
+        self.write(POWER_LIMIT, serde_json::json!(limit).to_string().as_bytes())
     }
 
     /// Notes that the node left its federation, and moves its key, its membership and its catalog

@@ -3,13 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use krake_model::Resources;
-use krake_model::jobs::WITH_NAMESPACE;
-use krake_savings::{Size, Watts};
+use krake_model::jobs::{PREEMPTIBLE, WITH_NAMESPACE};
 use krake_workload::custom::{group_of, is_optional, qualified_kind};
 use krake_workload::data::mounted_by;
 use krake_workload::hooks::HOOK;
 use krake_workload::needs::has_data;
-use krake_workload::needs::needs_of;
 use krake_workload::pods::pods_of;
 use krake_workload::requests::Requests;
 use krake_workload::shipped::{has_ended, manifest_of, origin};
@@ -79,18 +77,9 @@ pub struct Free {
     pub largest: Resources,
     /// Other resources, such as GPUs.
     pub others: BTreeMap<String, u64>,
-    /// The watts that its power limit leaves, and those of requests there.
-    pub power: Option<(f64, Watts)>,
 }
 
 impl Free {
-    /// The power that is left beside a Job.
-    fn power_without(&self, job: &Value) -> Option<(f64, Watts)> {
-        let ((left, watts), job) = (self.power?, std::slice::from_ref(job));
-        let needs = needs_of(job).unwrap_or_default().resources;
-        Some((left - watts.watts(&Size::of(&needs, job)), watts))
-    }
-
     /// Takes the capacity for a Job, if it is certain to be there.
     fn take(&mut self, job: &Value) -> bool {
         let Ok(Some(pods)) = pods_of(job) else {
@@ -109,14 +98,11 @@ impl Free {
             .is_some_and(|all| !all.is_empty())
             || !pod["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
                 .is_null();
-        let power = self.power_without(job);
         let fits = !is_picky
-            && power.is_none_or(|(left, _)| left >= 0.0)
             && each.fits(&self.largest)
             && each.times(count).fits(&self.all)
             && (others.iter()).all(|(name, amount)| self.others.get(name) >= Some(amount));
         if fits {
-            self.power = power;
             self.all = self.all.saturating_sub(&each.times(count));
             for (name, amount) in others {
                 self.others.entry(name).and_modify(|free| *free -= amount);
@@ -181,10 +167,8 @@ impl<'a> Chooser<'a> {
             home = Home::Only;
         } else if let Home::OneOfSeveral(free) = &mut home {
             for job in of_kind("Job").filter(|job| !has_ended(job)) {
-                match job["status"]["ready"].as_u64().unwrap_or(0) {
-                    0 => _ = free.take(job),
-                    // The report may lack it, and no site checks the power of a Job that stays.
-                    _ => free.power = free.power_without(job),
+                if job["status"]["ready"].as_u64().unwrap_or(0) == 0 {
+                    free.take(job);
                 }
             }
         }
@@ -241,11 +225,13 @@ impl<'a> Chooser<'a> {
         {
             return tie;
         }
+        // A site can only stop a Job that is placed by itself.
+        let is_preemptible = job["metadata"]["annotations"][PREEMPTIBLE] == "true";
         match &mut self.home {
             _ if self.services.is_empty() => Placed::Alone,
             Home::Unknown => Placed::Undecided,
             Home::Only => stays(Tie::Unreachable, ""),
-            Home::OneOfSeveral(free) => match free.take(job) {
+            Home::OneOfSeveral(free) => match !is_preemptible && free.take(job) {
                 true => stays(Tie::Services, ""),
                 false => Placed::Alone,
             },

@@ -162,28 +162,19 @@ fn beside_services_only_the_jobs_leave_that_cannot_start() {
         all: room,
         largest: room,
         others: BTreeMap::new(),
-        power: None,
     };
     let mut objects = Vec::from(web());
     objects.push(job("pending", json!({})));
-    let mut chooser = Chooser::new(
-        &objects,
-        &[],
-        &Value::Null,
-        Home::OneOfSeveral(free.clone()),
-    );
+    let mut chooser = Chooser::new(&objects, &[], &Value::Null, Home::OneOfSeveral(free));
     let mut gpu = job("gpu", json!({}));
     gpu["spec"]["template"]["spec"]["containers"][0]["resources"]["limits"] =
         json!({"nvidia.com/gpu": 1});
     let small = job("a", json!({}));
-    let notes = [&gpu, &small, &small, &small].map(|job| chooser.choose(job).to_string());
-    assert_eq!(notes, ["alone", "services", "services", "alone"]);
-    objects.push(with(job("ready", json!({})), "status", json!({"ready": 1})));
-    let power = Some((35.0, krake_savings::Watts::default()));
-    let capped = Home::OneOfSeveral(Free { power, ..free });
-    let mut chooser = Chooser::new(&objects, &[], &Value::Null, capped);
-    let notes = [&small, &small].map(|job| chooser.choose(job).to_string());
-    assert_eq!(notes, ["services", "alone"]);
+    let mut yielding = small.clone();
+    yielding["metadata"]["annotations"][krake_model::jobs::PREEMPTIBLE] = "true".into();
+    let jobs = [&gpu, &yielding, &small, &small, &small];
+    let notes = jobs.map(|job| chooser.choose(job).to_string());
+    assert_eq!(notes, ["alone", "alone", "services", "services", "alone"]);
 }
 
 #[test]

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use krake_consensus::{Entry, Expect, Operation};
-use krake_model::metric::{POWER_LIMIT, POWER_USED};
+use krake_model::metric::POWER_LIMIT;
 use krake_node_catalog::catalog::put;
 use krake_node_catalog::clock::now;
 use krake_node_catalog::records::{self, RecordError};
@@ -82,14 +82,11 @@ fn home(federation: &Federation, namespace: &str, application: &Value) -> Option
     let mut backends = moment.sites().iter();
     let state = backends.find(|one| one.target.site == site && one.kinds.contains(jobs))?;
     let room = state.room.as_deref();
-    let power = state
-        .metrics
-        .get(POWER_LIMIT)
-        .zip(state.metrics.get(POWER_USED));
-    let watts = || federation.catalog.read(&records::savings_watts(site));
+    if state.metrics.get(POWER_LIMIT).is_some() {
+        // The site checks its power limit only for a Job that is placed by itself.
+        return Some(Home::OneOfSeveral(Free::default()));
+    }
     Some(Home::OneOfSeveral(Free {
-        power: power
-            .map(|(limit, used)| (limit - used, watts().map(|it| it.0).unwrap_or_default())),
         all: state.free,
         largest: room.map_or(state.free, |room| room.largest),
         others: room.map(|room| room.others.clone()).unwrap_or_default(),

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use krake_agent::power::Schedule;
-use krake_node_catalog::clock::now;
 use krake_node_federation::datadir::DataDir;
 use krake_savings::Watts;
 use tracing::warn;
@@ -12,37 +11,35 @@ use super::{LOOK, Reporter};
 use crate::agent::Levers;
 
 impl Reporter {
-    /// Runs until the program ends. While the limit's metric has no value, the last one counts, also
-    /// that of an earlier process.
+    /// Runs until the process ends. While the limit's metric has no value, the last schedule counts,
+    /// also that of an earlier process.
     pub async fn steer(self: Arc<Self>, watts: Watts, data: Arc<DataDir>) {
-        let mut noted = data.power_limit();
+        let noted = data.power_limit();
+        let mut noted = noted.map(|(present, future)| Schedule { present, future });
         loop {
             let (present, mut futures) = {
                 let values = self.values.lock();
                 (values.metrics(), values.futures())
             };
-            let mut schedule = |name: &Option<String>, last: Option<f64>| {
-                let name = name.as_ref()?;
+            let mut schedule = |name: &str| {
                 Some(Schedule {
-                    present: present
-                        .get(name)
-                        .copied()
-                        .filter(|watts| *watts >= 0.0)
-                        .or(last)?,
+                    present: present.get(name).copied().filter(|watts| *watts >= 0.0)?,
                     future: futures.remove(name).unwrap_or_default(),
                 })
             };
+            let name = self.power.limit.as_deref();
+            let limit = name.and_then(|name| schedule(name).or_else(|| noted.clone()));
             let levers = Levers {
                 watts,
-                limit: schedule(&self.power.limit, noted),
-                wanted: schedule(&self.power.wanted, None),
+                limit: limit.clone(),
+                wanted: self.power.wanted.as_deref().and_then(schedule),
             };
-            let limit = levers.limit.as_ref().map(|limit| limit.at(now()));
             if self.agent.power.steer(levers).await {
                 self.changed.notify_one();
             }
-            if std::mem::replace(&mut noted, limit) != limit {
-                let data = Arc::clone(&data);
+            if noted != limit {
+                noted.clone_from(&limit);
+                let (data, limit) = (Arc::clone(&data), limit.map(|it| (it.present, it.future)));
                 let written = tokio::task::spawn_blocking(move || data.note_power_limit(limit));
                 if let Ok(Err(error)) = written.await {
                     warn!(%error, "the power limit was not saved, so a restart may lift it");

@@ -67,10 +67,12 @@
                 <Prose text={message} />
               </p>{/each}
             {#each candidate.wishes ?? [] as text, index (index)}<p>
-                Breaks a wish: <Prose {text} />
+                Unmet preference: <Prose {text} />
               </p>{/each}
             {#each candidate.warnings ?? [] as text, index (index)}<p><Prose {text} /></p>{/each}
-            {#if roomPrice != null}<p>The site is full. Room costs {roomPrice.toFixed(3)}.</p>{/if}
+            {#if roomPrice != null}<p>
+                The site is full. Capacity costs {roomPrice.toFixed(3)}.
+              </p>{/if}
           </div>
           {#if score === null}<span class="small muted number">ruled out</span>
           {:else}<b class="number">{score.toFixed(3)}</b>{/if}

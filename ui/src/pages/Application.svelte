@@ -57,7 +57,7 @@
       <p><Prose text={cause} /></p>
       {#if app.health.next}<p class="small"><Prose text={app.health.next} /></p>{/if}
     </div>{/if}
-  {#if app.wishes}<p class="note">Wishes not met: <Prose text={app.wishes} /></p>{/if}
+  {#if app.wishes}<p class="note">Preferences not met: <Prose text={app.wishes} /></p>{/if}
   <Data {app} />
   <div class="sides">
     <Pods {app} />

@@ -35,7 +35,7 @@
 <Title text="Sites">
   {#snippet below()}
     {count(sites.length, 'site')}{versions.size > 1 ? `, with ${versions.size} versions` : ''}. The
-    catalog has {count(groups, 'group')}, and each needs a majority of its votes.
+    catalog has {count(groups, 'group')}, and each needs a quorum of its voters.
   {/snippet}
 </Title>
 <div class="card stack">

@@ -14,7 +14,7 @@
   ] as const;
 </script>
 
-<Card title="Backends and room">
+<Card title="Backends and capacity">
   {#each site.backends as { name, platform, healthy, message, total, free } (name)}
     <div class="row">
       <h3>{name}</h3>

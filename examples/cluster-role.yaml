@@ -1,5 +1,5 @@
-# The rights that krake-node needs in its site's cluster, in all namespaces. Bind them to the user
-# of the kubeconfig:
+# The permissions that krake-node needs in its site's cluster, in all namespaces. Bind them to the
+# user of the kubeconfig:
 #   kubectl create clusterrolebinding krake --clusterrole krake --user NAME
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -15,8 +15,9 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumes]
     verbs: [get]
-  # To see whether claims would get volumes and devices. Without these rights, an application that
-  # names a missing class waits here until its `readyTimeout`, and only then tries the next site.
+  # To see whether claims would get volumes and devices. Without these permissions, an application
+  # that names a missing class waits here until its `readyTimeout`, and only then tries the next
+  # site.
   - apiGroups: [storage.k8s.io]
     resources: [storageclasses]
     verbs: [list]
@@ -50,7 +51,7 @@ rules:
     resources: [projects]
     verbs: [updatepsa]
   # The kinds that applications contain. Add those of your operators. Kubernetes only lets a user
-  # create roles whose rights the user has.
+  # create roles whose permissions the user has.
   - apiGroups: [""]
     resources: [configmaps, persistentvolumeclaims, pods, secrets, serviceaccounts, services]
     verbs: [get, list, watch, create, patch, delete]
@@ -82,8 +83,8 @@ rules:
   - apiGroups: [rbac.authorization.k8s.io]
     resources: [roles, rolebindings]
     verbs: [get, list, watch, create, patch, delete]
-  # The node only passes on the rights from here on. The Roles of ordinary charts have them, for
-  # leader election, discovery and pods that start other pods. `pod_rights` in the node's
+  # The node only passes on the permissions from here on. The Roles of ordinary charts have them,
+  # for leader election, discovery and pods that start other pods. `pod_rights` in the node's
   # configuration limits what pods get. Never add `escalate` or `bind`: with these, a Role could
   # have any right.
   - apiGroups: [""]
@@ -110,9 +111,9 @@ rules:
   - apiGroups: [extensions]
     resources: [daemonsets, deployments, ingresses, replicasets]
     verbs: [get, list, watch]
-  # The node uses the last rights itself, but only at some sites, so `setup` does not require them.
-  # With `snapshot_class`, standbys are refreshed from snapshots. Without these rights, each refresh
-  # pauses the pods.
+  # The node uses the last permissions itself, but only at some sites, so `setup` does not require
+  # them. With `snapshot_class`, standbys are refreshed from snapshots. Without these permissions,
+  # each refresh pauses the pods.
   - apiGroups: [snapshot.storage.k8s.io]
     resources: [volumesnapshots]
     verbs: [create, delete]

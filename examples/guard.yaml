@@ -33,7 +33,7 @@ rules:
     resources: [leases]
     resourceNames: [krake-guard]
     verbs: [patch]
-  # Rights to create cannot be limited to a name.
+  # The permission to create cannot be limited to a name.
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     verbs: [create]
@@ -67,7 +67,7 @@ subjects:
     name: krake-guard
     namespace: krake-guard
 ---
-# In a full cluster, other pods make room for the guard.
+# In a full cluster, other pods are preempted for the guard.
 apiVersion: scheduling.k8s.io/v1
 kind: PriorityClass
 metadata:

@@ -1,5 +1,5 @@
 # Values for the chart prometheus-community/prometheus, in a release with the name `prometheus`.
-# It discovers and scrapes only its own namespace, because pods get no rights in a whole cluster.
+# It discovers and scrapes only its own namespace, because pods get no cluster-wide permissions.
 rbac: {create: false}
 prometheus-node-exporter: {enabled: false}
 kube-state-metrics:

@@ -5,7 +5,7 @@ umask 022
 export LC_ALL=C
 
 usage="usage: packaging/build.sh [--programs DIRECTORY] [--output DIRECTORY] [--fast]
-  --programs  pack the three programs in this directory, instead of building them
+  --programs  pack the three binaries in this directory, instead of building them
   --output    write the files there (default: target/dist)
   --fast      compress lightly"
 fail() {

@@ -266,13 +266,13 @@ pub async fn run(config: Config, read: reload::Read, io: &Handle) -> anyhow::Res
 /// The error when the catalog cannot be opened, with advice.
 fn unusable(data: &DataDir, error: DiskError) -> anyhow::Error {
     let advice = match &error {
-        DiskError::Full(_) => "start the node again when there is room".to_owned(),
+        DiskError::Full(_) => "start the node again when there is disk space".to_owned(),
         DiskError::Version { .. } => {
             "nothing is damaged: start the version of krake-node that ran here last, or a newer one"
                 .to_owned()
         }
         _ => format!(
-            "the catalog in {} cannot be used. While the other members run, `krake-node rejoin` moves it aside and gets a new copy from them. After the loss of a majority, `krake-node restore FILE` restores a backup",
+            "the catalog in {} cannot be used. While the other members run, `krake-node rejoin` moves it aside and gets a new copy from them. After the loss of the quorum, `krake-node restore FILE` restores a backup",
             data.path().display()
         ),
     };
@@ -283,7 +283,7 @@ fn unusable(data: &DataDir, error: DiskError) -> anyhow::Error {
 fn stopped_by(failure: &DiskError, data: &Path) -> anyhow::Error {
     let advice = match failure {
         DiskError::Io(_) | DiskError::Unread(_) | DiskError::Damaged { .. } => format!(
-            ". This node has stopped, because it acknowledges only what is on the disk. The other members continue while they are a majority. Check the disk of {} (dmesg), and start the node again when the disk works: the node then says whether files are damaged, and what to do",
+            ". This node has stopped, because it acknowledges only what is on the disk. The other members continue while they have a quorum. Check the disk of {} (dmesg), and start the node again when the disk works: the node then says whether files are damaged, and what to do",
             data.display()
         ),
         _ => String::new(),
@@ -563,7 +563,7 @@ async fn stop(node: &Node, config: &Config, boot: u64, is_member: bool) -> bool 
     }
     if !host.hand_over(HAND_OVER_TIME).await {
         warn!(
-            "not all leadership could be handed over: the other nodes elect new leaders where they are a majority. Groups in which only this node votes, as with two sites, have no leader until it is back. To avoid that, run `krakectl site drain` first: it gives the votes to the other site"
+            "not all leadership could be handed over: the other nodes elect new leaders where they have a quorum. Groups in which only this node votes, as with two sites, have no leader until it is back. To avoid that, run `krakectl site drain` first: it gives the votes to the other site"
         );
     }
     let has_stopped = tokio::time::timeout(STOP_TIME, host.stop()).await.is_ok();

@@ -109,7 +109,7 @@ fn allocate_in(directory: &Path, owner: &Path, count: usize) -> anyhow::Result<V
     let start = low + rand::random::<u16>() % (end - low);
     let Some(ports) = pick(&noted, (low, end), start, count, is_free) else {
         bail!(
-            "there are not {count} free ports between {low} and {end}: stop other programs, or remove data directories of old testnets (they reserve {} ports)",
+            "there are not {count} free ports between {low} and {end}: stop other processes, or remove data directories of old testnets (they reserve {} ports)",
             noted.len()
         );
     };

@@ -132,11 +132,11 @@ fn is_fresh(program: &Path, root: &Path, asked: Option<SystemTime>) -> bool {
 /// # Errors
 /// When they do not exist and cannot be built.
 pub async fn ensure_programs(progress: &Progress) -> anyhow::Result<Programs> {
-    let executable = std::env::current_exe().context("cannot tell where this program is")?;
+    let executable = std::env::current_exe().context("cannot tell where this binary is")?;
     let own = executable.file_name().is_some_and(|name| name == TESTNET);
     let directory = executable
         .parent()
-        .context("this program is in no directory")?;
+        .context("this binary is in no directory")?;
     let (Some(built), Some(root)) = (built_by_cargo(&executable), workspace()) else {
         let mut programs = Programs::in_directory(directory);
         if own {
@@ -147,7 +147,7 @@ pub async fn ensure_programs(progress: &Progress) -> anyhow::Result<Programs> {
             return Ok(programs);
         }
         bail!(
-            "{} must be in the same directory as {}: {} missing; install all three programs into one directory",
+            "{} must be in the same directory as {}: {} missing; install all three binaries into one directory",
             "krake-node and krakectl",
             executable.display(),
             missing.join(", ")

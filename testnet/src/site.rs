@@ -642,7 +642,7 @@ async fn require_free(port: u16, site: &str, what: &str) -> anyhow::Result<()> {
         tokio::time::sleep(process::LOOK).await;
     }
     bail!(
-        "port {port} of {site} ({what}) is in use by another program: stop it (find it with ss -lntup 'sport = :{port}'), or delete the testnet with krake-testnet down --purge"
+        "port {port} of {site} ({what}) is in use by another process: stop it (find it with ss -lntup 'sport = :{port}'), or delete the testnet with krake-testnet down --purge"
     )
 }
 

@@ -33,7 +33,7 @@ const SOCKET_PATH_MAX: usize = 107;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum KubeKind {
-    /// A Kubernetes API in memory, which is part of this program.
+    /// A Kubernetes API in memory, which is part of this binary.
     #[default]
     Embedded,
     /// A real control plane with simulated kubelets.
@@ -509,7 +509,7 @@ impl Directory {
         })?;
         if state.format != FORMAT {
             bail!(
-                "{} has format {}, but this program needs {FORMAT}; delete {} and start a new testnet",
+                "{} has format {}, but this binary needs {FORMAT}; delete {} and start a new testnet",
                 path.display(),
                 state.format,
                 self.path.display()

@@ -46,7 +46,7 @@ enum Piece {
 #[derive(Debug, Error)]
 pub enum BackupError {
     /// The file is no backup, or has a newer version.
-    #[error("this is not a backup that this program can read: {0}")]
+    #[error("this is not a backup that this binary can read: {0}")]
     Format(String),
     /// The file is damaged.
     #[error("the backup is damaged at byte {offset}")]

@@ -179,9 +179,7 @@ pub enum ProposeError {
     },
     /// There was no answer in time. The command may still apply: repeat it under the same request
     /// id.
-    #[error(
-        "group {group} did not answer within the time limit; a majority of its voters may be unreachable"
-    )]
+    #[error("group {group} did not answer within the time limit; it may have lost its quorum")]
     Timeout {
         /// The group.
         group: GroupId,
@@ -253,7 +251,7 @@ fn describe(actual: Option<Revision>) -> String {
 pub enum ReadError {
     /// The leader of the group did not confirm the read in time.
     #[error(
-        "group {group} could not confirm the read within the time limit; a majority of its voters may be unreachable"
+        "group {group} could not confirm the read within the time limit; it may have lost its quorum"
     )]
     Timeout {
         /// The group.
@@ -285,7 +283,7 @@ pub enum TransferError {
         group: GroupId,
     },
     /// The group has no leader that could hand over.
-    #[error("group {group} has no leader now; a majority of its voters may be unreachable")]
+    #[error("group {group} has no leader now; it may have lost its quorum")]
     NoLeader {
         /// The group.
         group: GroupId,

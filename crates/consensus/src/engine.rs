@@ -269,11 +269,11 @@ impl Engine {
             match ended {
                 Ok(()) => {}
                 Err(full @ DiskError::Full(_)) => {
-                    error!(%full, "the catalog is read-only here, until there is room again");
+                    error!(%full, "the catalog is read-only here, until there is disk space again");
                     if !self.wait_for_room()? {
                         return Ok(());
                     }
-                    info!("there is room for the catalog again");
+                    info!("there is disk space for the catalog again");
                 }
                 Err(error) => return Err(error),
             }

@@ -25,7 +25,7 @@ pub struct NetworkConfig {
 pub enum NetworkError {
     /// The node cannot listen at an address.
     #[error(
-        "cannot listen at {address} for other nodes (peers.listen): {reason}; stop the program that uses it, or set another address"
+        "cannot listen at {address} for other nodes (peers.listen): {reason}; stop the process that uses it, or set another address"
     )]
     Listen {
         /// The address.

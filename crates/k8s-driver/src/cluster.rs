@@ -41,7 +41,7 @@ const REFUSALS: [&str; 6] = [
 ];
 
 /// What to do when a cluster refuses a Role or a binding with rights that the node lacks.
-const NOT_HELD: &str = "the site's node can only grant rights that it has. The site's operator can apply the newest examples/cluster-role.yaml, or add the rights below to the node's ClusterRole. ";
+const NOT_HELD: &str = "the site's node can only grant permissions that it has. The site's operator can apply the newest examples/cluster-role.yaml, or add the permissions below to the node's ClusterRole. ";
 
 /// A client, with the kinds that it has discovered.
 pub(crate) struct Cluster {

@@ -152,8 +152,9 @@ fn answer(question: &Question<'_>) -> Result<(), NoRoom> {
             || competes && is_sure(&question.only(index))
         {
             let whom = coming.promised_to.unwrap_or_default();
-            let why =
-                format!("the room that it needs is promised to {whom}, which is about to start");
+            let why = format!(
+                "the capacity that it needs is promised to {whom}, which is about to start"
+            );
             return Err(NoRoom(why));
         }
     }

@@ -116,7 +116,7 @@ impl ClusterGuard {
                 Some(true) => return Ok(()),
                 Some(false) => warn!(%app, namespace, "it is stopped, and its data stays"),
                 None => {
-                    warn!(%app, namespace, "the guard cannot tell when its pods are gone: it needs the right to list pods, which examples/guard.yaml has")
+                    warn!(%app, namespace, "the guard cannot tell when its pods are gone: it needs permission to list pods, which examples/guard.yaml has")
                 }
             }
             *stopping = Stopping::Reported;

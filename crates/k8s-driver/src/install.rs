@@ -30,7 +30,7 @@ const ACCOUNT: &str = "krake-node";
 /// The role without which a site does not work. The other one is for logs and shells.
 const NEEDED_ROLE: &str = "krake";
 /// The comment in that role before the rights that the node does not use itself.
-const PASSED_ON: &str = "  # The node only passes on the rights from here on.";
+const PASSED_ON: &str = "  # The node only passes on the permissions from here on.";
 /// How long the cluster's controller may take to issue the token.
 const TOKEN_TIME: Duration = Duration::from_secs(30);
 /// How long the cluster may take to honour a new binding.
@@ -191,7 +191,7 @@ impl Installer {
         let mut review = SelfSubjectAccessReview::default();
         review.spec.resource_attributes = Some(right);
         let api = Api::<SelfSubjectAccessReview>::all(self.cluster.client.clone());
-        let what = format!("asking {} for the user's rights", self.url());
+        let what = format!("asking {} for the user's permissions", self.url());
         let answer = call(&what, api.create(&PostParams::default(), &review)).await?;
         Ok(answer.status.is_some_and(|status| status.allowed))
     }

@@ -77,7 +77,7 @@ const ENTERING: Rights<'_> = [
     ],
 ];
 
-/// Which rights in the cluster applications may give to their pods.
+/// Which permissions in the cluster applications may give to their pods.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum PodRights {
@@ -261,7 +261,7 @@ impl RightsPolicy {
         let why = if self.rights.iter().any(is_allowed) {
             return None;
         } else if escalates(verb) || UNCONFINING.iter().any(|all| touches(right, *all)) {
-            "this site refuses rights with which a pod can change its own confinement"
+            "this site refuses permissions with which a pod can change its own confinement"
         } else if self.level == PodRights::Strict
             && (touches(right, ENTERING) || !STRICT.iter().any(|all| is_within(right, *all)))
         {

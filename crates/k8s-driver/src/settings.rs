@@ -45,10 +45,10 @@ pub struct Settings {
     /// The Pod Security Standard that pods have to meet.
     #[serde(default)]
     pub pod_security: PodSecurity,
-    /// Which rights in the cluster applications may give to their pods.
+    /// Which permissions in the cluster applications may give to their pods.
     #[serde(default)]
     pub pod_rights: PodRights,
-    /// Further rights that their Roles may have, such as `update configmaps`.
+    /// Further permissions that their Roles may have, such as `update configmaps`.
     #[serde(default)]
     pub allowed_rights: Vec<Right>,
     /// Further ClusterRoles that their bindings may name.
@@ -68,7 +68,7 @@ pub struct Settings {
     /// By default there are none.
     #[serde(default)]
     pub allowed_priority_classes: Vec<String>,
-    /// How far the cluster grows by itself. Room up to there counts.
+    /// How far the cluster grows by itself. Capacity up to this limit counts.
     #[serde(default)]
     pub grows_to: Option<Growth>,
     /// The images for virtual machines: references to container disks, by the names that manifests

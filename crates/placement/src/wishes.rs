@@ -187,7 +187,7 @@ fn obstacles(problem: &Problem, none: &str, is_meant: impl Fn(&SiteState) -> boo
                     Filter::Stale => "it has no current report".to_owned(),
                     Filter::Metric => "a constraint on a metric does not hold".to_owned(),
                     Filter::Capacity => {
-                        format!("it has no room for {}", shown(&problem.needs.resources))
+                        format!("it has no capacity for {}", shown(&problem.needs.resources))
                     }
                     Filter::Refused => "it has refused the application (`krakectl why`)".to_owned(),
                     Filter::Label | Filter::Kind | Filter::Cordoned => message(),

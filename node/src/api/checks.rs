@@ -150,7 +150,7 @@ fn of_volumes(federation: &Federation) -> impl Iterator<Item = Finding> + use<> 
     let targets: std::collections::BTreeSet<Target> = stuck.map(|kept| kept.target).collect();
     targets.into_iter().map(|target| Finding::new(
         format!("{target} cannot set its kept volumes aside, so their applications cannot return there with empty ones"),
-        "give its node the right to patch persistentvolumes, as in examples/cluster-role.yaml",
+        "give its node permission to patch persistentvolumes, as in examples/cluster-role.yaml",
     ))
 }
 
@@ -235,7 +235,7 @@ fn of_sources(site: &str, sources: &BTreeMap<String, SourceState>) -> Vec<Findin
 
 fn old_certificate(site: &str) -> Finding {
     Finding::new(
-        format!("the API's certificate of {site} has no Authority Key Identifier, so some programs refuse it (Python 3.13)"),
+        format!("the API's certificate of {site} has no Authority Key Identifier, so some clients refuse it (Python 3.13)"),
         "remove tls.key, tls.crt and ca.crt from the node's data directory and restart it; then put the new ca.crt into the kubeconfigs for this node",
     ).rated(Severity::Minor)
 }

@@ -88,7 +88,7 @@ async fn details(federation: &Federation) -> Result<(Details, Option<String>), P
     let catalog = &federation.catalog;
     if catalog.is_read_only() {
         let missing = format!(
-            "{} takes no part, for its disk is full or hangs, which its log tells: make room there, or see what holds it up. This is what it knew of the groups before; another site knows more",
+            "{} takes no part, for its disk is full or hangs, which its log tells: free space there, or see what holds it up. This is what it knew of the groups before; another site knows more",
             federation.site
         );
         return Ok((known(catalog), Some(missing)));

@@ -36,7 +36,7 @@ pub(super) async fn set(
     let Setting { limited } = body_of(request).await?;
     let (catalog, access) = (&shared.parts.federation.catalog, &shared.parts.access);
     if limited && admitted.caller.proof == Proof::Socket {
-        let text = "only an administrator's login can limit the sockets, because they lose their rights: use `krakectl login`, or give the admin token with --token-file";
+        let text = "only an administrator's login can limit the sockets, because they lose their permissions: use `krakectl login`, or give the admin token with --token-file";
         return Err(ApiError::forbidden(text).into());
     }
     access.catch_up().await;

@@ -19,7 +19,7 @@ const PAGES: &[(&str, &str)] = &[
     ),
     (
         "cordoned",
-        "The site is cordoned, drained or leaves, and leads nothing that another one can lead. krakectl site uncordon ends that, and calls off that it leaves.",
+        "The site is cordoned, drained or leaves, and leads nothing that another one can lead. krakectl site uncordon ends that, and cancels the leaving.",
     ),
     (
         "forbidden",
@@ -155,7 +155,7 @@ const PAGES: &[(&str, &str)] = &[
     ),
     (
         "unavailable",
-        "The node cannot do it now: mostly, a majority of the sites that vote is not there. With the header Retry-After nothing was done; without it, look before you ask again. krakectl consensus status says what is missing.",
+        "The node cannot do it now: usually, the voting sites have no quorum. With the header Retry-After nothing was done; without it, look before you ask again. krakectl consensus status says what is missing.",
     ),
     (
         "unknown-group",

@@ -134,7 +134,7 @@ fn write(
     details: Option<&Details>,
 ) -> Result<String, std::fmt::Error> {
     let build = Info::new([("version", env!("CARGO_PKG_VERSION"))]);
-    registry.register("build", "The program that runs here", build);
+    registry.register("build", "The binary that runs here", build);
     requests.register(&mut registry);
     view(&mut registry, federation);
     peers(&mut registry, federation);
@@ -471,7 +471,7 @@ fn gauges(registry: &mut Registry, federation: &Federation, owned: usize) {
     );
     gauge(
         "disk_full",
-        "1 while there is no room for the catalog and this node is read-only",
+        "1 while there is no disk space for the catalog and this node is read-only",
         usize::from(federation.catalog.is_full()),
     );
     let sizes = groups.keys().map(|id| federation.catalog.size(*id).1);

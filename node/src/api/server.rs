@@ -118,7 +118,7 @@ async fn bind_socket(path: PathBuf) -> anyhow::Result<UnixListener> {
             Err(error) if error.kind() == ErrorKind::ConnectionRefused => {
                 std::fs::remove_file(&path)?;
             }
-            _ => bail!("another program serves there: stop it, or name another place"),
+            _ => bail!("another process serves there: stop it, or name another place"),
         },
     }
     Ok(UnixListener::bind(&path)?)

@@ -112,7 +112,7 @@ pub(super) enum Command {
     /// `krake-node metrics test` asks every source of the site once, and prints the values
     /// and what is wrong. It changes nothing, and the node need not run.
     ///
-    /// To set values, call this command regularly from the program that measures them, for example
+    /// To set values, call this command regularly from the process that measures them, for example
     /// every few minutes. The units are those of the configuration. The values apply until the node
     /// restarts; then those in the configuration apply again.
     Metrics {
@@ -167,7 +167,7 @@ pub(super) enum Command {
     /// Discard the node's catalog, and copy it from the other members at the next start
     ///
     /// Use this when the files are damaged, or after a restore on another node. The old files are
-    /// kept in another directory. While a majority of the other nodes runs, do this on one node at
+    /// kept in another directory. While a quorum of the other nodes runs, do this on one node at
     /// a time; after a restore, on all of them.
     Rejoin {
         /// Invitation from `krakectl token create`, or @FILE to read it from a file; needed if the
@@ -181,7 +181,7 @@ pub(super) enum Command {
     /// Stop exclusive applications in a cluster while its site's node is silent
     ///
     /// Applications with `failover.mode: exclusive` start at another site only when they have
-    /// certainly stopped at the old one. This program makes sure of that when the old site's
+    /// certainly stopped at the old one. The guard makes sure of that when the old site's
     /// node has failed. Run one for each cluster: see examples/guard.yaml.
     Guard {
         /// Kubeconfig of the cluster [default: the service account of the pod]

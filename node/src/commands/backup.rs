@@ -57,7 +57,7 @@ pub const STREAM: &str = "-";
 pub async fn save(config: &Config, path: &Path) -> anyhow::Result<Summary> {
     let streams = path == Path::new(STREAM);
     if streams && std::io::stdout().is_terminal() {
-        bail!("a backup is nothing for a terminal: name a file, or send it to a program");
+        bail!("a backup is nothing for a terminal: name a file, or pipe it to a command");
     }
     if !streams && path.exists() {
         bail!("{} is there already; give another name", path.display());

@@ -274,7 +274,7 @@ async fn held_by(http: &reqwest::Client, site: &str) -> anyhow::Result<Vec<Strin
         .any(|(_, hold)| !matches!(hold, Hold::Copying(_)))
     {
         lines.push(format!(
-            "the site waits until these can run elsewhere. Make room at another site, move, change or delete them, or let them keep running here outside the federation (krake-node leave --force). krakectl site uncordon {site} cancels the leaving"
+            "the site waits until these can run elsewhere. Free capacity at another site, move, change or delete them, or let them keep running here outside the federation (krake-node leave --force). krakectl site uncordon {site} cancels the leaving"
         ));
     }
     Ok(lines)

@@ -79,13 +79,13 @@ spec:
           ports:
             - {name: api, containerPort: {{ int .Values.ports.api }}}
           # The start has no time limit. Before its API answers, a node reads its whole catalog, or
-          # waits for a majority to replace a lost one.
+          # waits for a quorum to replace a lost one.
           startupProbe:
             httpGet: {path: /livez, port: api, scheme: HTTPS}
             periodSeconds: 2
             timeoutSeconds: 5
             failureThreshold: 2147483647
-          # This request needs no majority. It uses the socket, because clients can take all
+          # This request needs no quorum. It uses the socket, because clients can take all
           # connections of the public port.
           livenessProbe:
             exec: {command: [krakectl, version]}

@@ -23,7 +23,7 @@ spec:
   {{- end }}
   {{- end }}
   selector: {app: krake-node}
-  # A node only becomes ready when it has a majority, and for that the others must reach it.
+  # A node only becomes ready when it has a quorum, and for that the others must reach it.
   publishNotReadyAddresses: true
   # Local keeps the addresses of clients. But a given address may be that of another machine.
   externalTrafficPolicy: {{ if and $isNodePort $.Values.address }}Cluster{{ else }}Local{{ end }}

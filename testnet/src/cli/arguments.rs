@@ -69,7 +69,7 @@ pub enum Command {
     Exec {
         /// Name of the site [default: the network between the sites]
         site: Option<String>,
-        /// The program and its arguments
+        /// The command and its arguments
         #[arg(last = true, required = true)]
         command: Vec<OsString>,
     },
@@ -81,7 +81,7 @@ pub enum Command {
         #[arg(long = "site", value_name = "SITE")]
         sites: Vec<String>,
     },
-    /// Get the programs of --kube real, if they are missing, and show their paths
+    /// Get the binaries of --kube real, if they are missing, and show their paths
     Assets {
         /// Print only the directory, as a value for KUBEBUILDER_ASSETS
         #[arg(long)]

@@ -102,7 +102,7 @@ async fn exec(
     site: Option<&str>,
     command: &[OsString],
 ) -> anyhow::Result<ExitCode> {
-    let (program, arguments) = command.split_first().context("name a program after --")?;
+    let (program, arguments) = command.split_first().context("name a command after --")?;
     let testnet = Testnet::open(directory, &Progress::default()).await?;
     let error = testnet.command(site, program)?.args(arguments).exec();
     Err(error).context("cannot start nsenter")

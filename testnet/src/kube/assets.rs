@@ -116,7 +116,7 @@ pub async fn assets(progress: &Progress) -> anyhow::Result<Assets> {
     let find = move || {
         let path = |name: &str| {
             locate(name, given.as_deref(), &progress).context(
-                "real Kubernetes is not on this machine (KUBEBUILDER_ASSETS may name a directory that has its programs; --kube embedded needs none)",
+                "real Kubernetes is not on this machine (KUBEBUILDER_ASSETS may name a directory that has its binaries; --kube embedded needs none)",
             )
         };
         Ok(Assets {

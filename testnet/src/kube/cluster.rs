@@ -417,7 +417,7 @@ fn prepare(dir: &Path, name: &str) -> anyhow::Result<Ports> {
         for port in ports.all() {
             if !ports::is_free(port) {
                 bail!(
-                    "port {port} of Kubernetes of {name} is in use by another program: stop it (find it with ss -ltnp 'sport = :{port}'), or start a new cluster in another directory"
+                    "port {port} of Kubernetes of {name} is in use by another process: stop it (find it with ss -ltnp 'sport = :{port}'), or start a new cluster in another directory"
                 );
             }
         }

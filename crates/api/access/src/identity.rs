@@ -57,7 +57,7 @@ impl Principal {
     }
 }
 
-/// A person or a program with tokens. Role bindings give it rights.
+/// A person or a client with tokens. Role bindings give it permissions.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct UserSpec {
@@ -110,7 +110,7 @@ pub struct Oidc {
     pub url: String,
     /// The public client that is registered for the federation. Tokens must have it as audience.
     pub client_id: String,
-    /// The client's secret, for providers that give one to programs on users' machines, such as
+    /// The client's secret, for providers that give one to clients on users' machines, such as
     /// Google. Nodes tell it to every client, so never use that of a confidential client.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client_secret: Option<String>,

@@ -38,7 +38,7 @@ pub struct Traffic {
 pub struct TrafficError {
     /// When that was.
     pub at: Timestamp,
-    /// The cause, for programs.
+    /// The cause, for clients.
     pub cause: String,
     /// The cause, for people.
     pub message: String,

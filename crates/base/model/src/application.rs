@@ -214,8 +214,8 @@ pub struct PlacementSpec {
     #[schemars(schema_with = "number_or_word")]
     pub sites: Option<Value>,
     /// The number of pods at each of several sites. With `each`, every site runs the number in the
-    /// manifests. With `divide`, that number is divided evenly, as far as the sites have room. A
-    /// map divides it by weight, such as `{dresden: 3, "country = FR": 1}`, and prefers those
+    /// manifests. With `divide`, that number is divided evenly, as far as the sites have capacity.
+    /// A map divides it by weight, such as `{dresden: 3, "country = FR": 1}`, and prefers those
     /// sites. Each site gets one pod at least. Default: `each`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "word_or_map")]
@@ -232,8 +232,8 @@ pub struct PlacementSpec {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "atomic"))]
     pub apart: Vec<String>,
-    /// The keys that must hold, or else the application waits. The others are wishes: the condition
-    /// `WishesMet` names those that are not met.
+    /// The keys that must hold, or else the application waits. The others are preferences: the
+    /// condition `WishesMet` names those that are not met.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "atomic"))]
     pub strict: Vec<Strict>,
@@ -333,7 +333,7 @@ pub struct MigrationSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ready_timeout: Option<String>,
     /// How long both copies run after the new one has become ready, with the strategy `surge`. If
-    /// the new copy fails in this time, the move is called off. Default: `30s`, unless the nodes
+    /// the new copy fails in this time, the move is cancelled. Default: `30s`, unless the nodes
     /// are configured otherwise.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub overlap: Option<String>,

@@ -30,7 +30,7 @@ pub enum CodecError {
     #[error("the record is empty")]
     Empty,
     /// This program does not read that version.
-    #[error("record version {found} is not supported (this program reads {supported})")]
+    #[error("record version {found} is not supported (this binary reads {supported})")]
     Version {
         /// The version found.
         found: u8,

@@ -211,12 +211,13 @@ pub struct Candidate {
     /// `None` if it is not home.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub home: Option<u32>,
-    /// The wishes that the application would break at this site. Sites with fewer come first.
+    /// The preferences that the application would violate at this site. Sites with fewer come
+    /// first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub wishes: Vec<String>,
-    /// What it takes the application to get room at this site although it is full, in points of its
-    /// score: the losses of others that leave for it. `None` if the site is not full, or if nothing
-    /// leaves it.
+    /// What it takes the application to get capacity at this site although it is full, in points of
+    /// its score: the losses of others that leave for it. `None` if the site is not full, or if
+    /// nothing leaves it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub room_price: Option<f64>,
     /// Each metric's part of the score, in order of metric name.

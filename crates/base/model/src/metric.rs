@@ -178,7 +178,7 @@ pub struct PlacementDefaultsSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 48))]
     pub look_ahead_hours: Option<u32>,
-    /// Whether applications move to make room for others at full sites. Default: `true`.
+    /// Whether applications move to free capacity for others at full sites. Default: `true`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exchanges: Option<bool>,
 }

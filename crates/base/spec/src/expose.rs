@@ -262,7 +262,7 @@ fn read(manifests: &[Value], entry: &Expose, services: &[Service]) -> Result<Vec
     let is_http = matches!(ways[..], [(Some(_), Protocol::Http)]);
     let mut wishes = [(".https", entry.https), (".redirect", entry.redirect)].into_iter();
     if let Some((field, _)) = wishes.find(|(_, wish)| *wish == Some(true) && !is_http) {
-        let why = "is only for a Service with `protocol: http`: for other entries, the pods or the ingress controller end TLS";
+        let why = "is only for a Service with `protocol: http`: for other entries, the pods or the ingress controller terminate TLS";
         return Err((field, why.to_owned()));
     }
     let entrance = |(port, protocol)| Entrance {

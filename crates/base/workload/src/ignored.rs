@@ -56,7 +56,7 @@ impl Field {
             _ if manifest["apiVersion"] == machines::API_VERSION => {
                 "only fields of Kubernetes objects can be ignored"
             }
-            _ if is_of_rights => "a site has to check all rights that it grants",
+            _ if is_of_rights => "a site has to check all permissions that it grants",
             ["metadata", "labels" | "annotations", key]
                 if !key.starts_with("krake.dev/") && key != hosts::ALIASES =>
             {

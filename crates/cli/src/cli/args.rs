@@ -368,7 +368,7 @@ pub struct TableOutput {
 #[derive(Debug, Subcommand)]
 pub enum ConsensusCommand {
     /// Show leader, term, log and voters of each group (exit code 1 if one lacks a leader or
-    /// majority)
+    /// quorum)
     Status(TableOutput),
     /// Show what each member leads and votes in, and how far it is behind
     Peers(TableOutput),
@@ -479,7 +479,7 @@ pub struct WhyArgs {
 /// How recent an explanation must be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum WhyConsistency {
-    /// Includes every completed write; needs a majority.
+    /// Includes every completed write; needs a quorum.
     Strong,
     /// Includes at least the write or read in --resource-version.
     Session,
@@ -501,7 +501,7 @@ impl WhyConsistency {
 /// How recent the objects must be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Consistency {
-    /// Includes every completed write; needs a majority.
+    /// Includes every completed write; needs a quorum.
     Strong,
     /// What the answering node has, and how old that is.
     Local,
@@ -648,7 +648,7 @@ pub enum SiteCommand {
         /// Fail with exit code 1 if an application stays, such as before you power the site off
         #[arg(long)]
         empty: bool,
-        /// Wait until all that can move has moved, and the other sites have a majority without it
+        /// Wait until all that can move has moved, and the other sites have a quorum without it
         #[arg(long, num_args = 0..=1, default_value_t = true, default_missing_value = "true", require_equals = true, action = clap::ArgAction::Set, value_name = "true|false")]
         wait: bool,
         /// Time limit for --wait, such as 90s, 5m or 1h [default: 5m without progress of a copy]

@@ -87,7 +87,7 @@ fn problem(group: &ConsensusGroup) -> Option<String> {
         Some(format!("{} has no leader: {why}", group.group))
     } else if !group.quorum {
         Some(format!(
-            "{} has no majority: too few of its voters participate",
+            "{} has no quorum: too few of its voters participate",
             group.group
         ))
     } else {
@@ -148,7 +148,7 @@ fn status_text(status: &ConsensusStatus) -> String {
         let _ = writeln!(text, "! {problem}");
     }
     if problems.is_empty() {
-        text.push_str("every group has a leader and a majority\n");
+        text.push_str("every group has a leader and a quorum\n");
     }
     text
 }
@@ -221,7 +221,7 @@ mod tests {
         assert!(text.contains("as oslo sees it"), "{text}");
         assert!(text.contains("! shard-0 has no leader"), "{text}");
         assert!(
-            text.contains("! shard-1 has no majority: too few of its voters participate"),
+            text.contains("! shard-1 has no quorum: too few of its voters participate"),
             "{text}"
         );
         assert!(!text.contains("! meta"), "{text}");
@@ -252,7 +252,7 @@ mod tests {
             "{shown}"
         );
         assert!(
-            shown.contains("every group has a leader and a majority"),
+            shown.contains("every group has a leader and a quorum"),
             "{shown}"
         );
         groups[1] = group("shard-0", None, false);

@@ -64,7 +64,10 @@ fn note(candidate: &Candidate) -> String {
         1 => "home".to_owned(),
         choice => format!("home, choice {choice}"),
     });
-    let wishes = candidate.wishes.iter().map(|wish| format!("wish: {wish}"));
+    let wishes = candidate
+        .wishes
+        .iter()
+        .map(|wish| format!("unmet preference: {wish}"));
     let rejections = candidate.rejections.iter();
     let rejections =
         rejections.map(|rejection| format!("{}: {}", rejection.filter, rejection.message));
@@ -99,7 +102,7 @@ fn candidates(record: &DecisionRecord, past: bool) -> String {
         });
     }
     if record.candidates.iter().any(|one| one.room_price.is_some()) {
-        table = table.column("ROOM", |one| {
+        table = table.column("CAPACITY", |one| {
             let price = one.room_price.map(|price| format!("-{price:.2}"));
             or_dash(price.map(|price| price.replace("-0.00", "0.00")))
         });

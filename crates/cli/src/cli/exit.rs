@@ -53,7 +53,7 @@ CODE  MEANING
 8     valid, but no site fits
 9     manifest, policy or configuration invalid
 10    something would change (`plan --exit-code` only)
-11    a node answered, but cannot read or write now: no majority, or overloaded
+11    a node answered, but cannot read or write now: no quorum, or overloaded
 12    not confirmed: answered with no, or --yes is missing
 130   interrupted
 141   the reader of the output closed the pipe

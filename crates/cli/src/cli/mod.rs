@@ -84,7 +84,7 @@ pub fn main() -> ExitCode {
     {
         Ok(runtime) => runtime,
         Err(error) => {
-            let text = format!("the program cannot start: {error}");
+            let text = format!("krakectl cannot start: {error}");
             ui.report(&Report::new(Exit::Failed, "runtime", text));
             return Exit::Failed.into();
         }

@@ -45,7 +45,7 @@ pub struct MoveArgs {
     /// Start there with the older volumes that the site has kept; the present ones are kept
     #[arg(long, group = "way")]
     use_kept_volumes: bool,
-    /// Call off a move with data, and pin it to the site that it was to leave
+    /// Cancel a move with data, and pin it to the site that it was to leave
     #[arg(long, group = "way", conflicts_with = "to")]
     cancel: bool,
     /// Wait until it runs only there (exit code 8 if that site cannot take it now)

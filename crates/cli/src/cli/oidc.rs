@@ -338,7 +338,7 @@ async fn listen(issuer: &Oidc) -> Outcome<(TcpListener, String)> {
         "127.0.0.1"
     };
     let listener = TcpListener::bind((host, url.port().unwrap_or(80))).await.map_err(|error| {
-        refused(issuer, &format!("krakectl cannot listen at {fixed}: {error}. End the program that uses this port, or use --flow device"))
+        refused(issuer, &format!("krakectl cannot listen at {fixed}: {error}. Stop the process that uses this port, or use --flow device"))
     })?;
     Ok((listener, fixed.clone()))
 }

@@ -20,9 +20,9 @@ pub enum OperatorsCommand {
     /// An operator then sees what runs at its site, cordons, drains and removes that site, and
     /// takes backups. All else needs a login, and so does this command. That prevents mistakes and
     /// casual access: an operator can still read all that is not sealed on its disk, and write it
-    /// with a changed program.
+    /// with a modified binary.
     Limit,
-    /// Give all rights to the socket of each node
+    /// Give all permissions to the socket of each node
     Trust,
 }
 
@@ -34,7 +34,7 @@ struct Changed {
 const fn state(limited: bool) -> &'static str {
     match limited {
         true => "the socket of each node is limited to its own site",
-        false => "the socket of each node has all rights",
+        false => "the socket of each node has all permissions",
     }
 }
 
@@ -63,7 +63,7 @@ pub async fn run(session: &Session, command: &OperatorsCommand) -> Outcome {
     if limited {
         administrators.push("the admin token".to_owned());
         session.ui.note(&format!(
-            "administrators: {}\nevery operator had all rights before: check the users, issuers, role bindings and invitations, and replace the admin token with `krake-node admin-token --token-file FILE`",
+            "administrators: {}\nevery operator had all permissions before: check the users, issuers, role bindings and invitations, and replace the admin token with `krake-node admin-token --token-file FILE`",
             administrators.join(", ")
         ));
     }

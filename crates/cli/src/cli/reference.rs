@@ -31,7 +31,7 @@ krakectl [OPTIONS] <COMMAND>
 
 /// The variables that stand for no flag.
 const VARIABLES: [(&str, &str); 4] = [
-    ("BROWSER", "the program that `login` and `dashboard` open"),
+    ("BROWSER", "the browser that `login` and `dashboard` open"),
     ("KRAKE_TOKEN", "the API token itself, instead of a file"),
     (
         "NO_COLOR",
@@ -203,7 +203,7 @@ fn page() -> String {
     }
 
     page += "\n## Further commands\n\n\
-        `krakectl help` does not list these. They serve other programs, and scripts that were \
+        `krakectl help` does not list these. They serve other tools, and scripts that were \
         written for\nthe Python Krake.\n";
     page + &sections(true)
 }

@@ -355,7 +355,7 @@ impl From<ClientError> for Report {
             ClientError::Timeout { tried } => {
                 let report = Self::new(Exit::TimedOut, "timeout", message);
                 addresses(report, &tried)
-                    .help("allow more time with --request-timeout; `krakectl status` shows whether there is a majority")
+                    .help("allow more time with --request-timeout; `krakectl status` shows whether there is a quorum")
             }
             ClientError::Unreachable { tried } => {
                 let is_closed = |tried: &Attempt| {
@@ -441,7 +441,7 @@ impl From<Refusal> for Report {
                 refusal.served_by.as_deref().unwrap_or(&refusal.address)
             )),
             (429 | 503, _) => report.help(
-                "try again; if the error persists, `krakectl status` shows which groups have no leader or no majority",
+                "try again; if the error persists, `krakectl status` shows which groups have no leader or no quorum",
             ),
             (500, _) => report.help(format!(
                 "this is an error of the node at {}; see its log",

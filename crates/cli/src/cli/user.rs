@@ -21,7 +21,7 @@ const JSON: &str = "application/json";
 /// `user …`
 #[derive(Debug, Subcommand)]
 pub enum UserCommand {
-    /// Create a user for a person or a program, and print its token
+    /// Create a user for a person or a client, and print its token
     Create {
         /// Name of the user
         name: String,

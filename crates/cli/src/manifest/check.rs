@@ -321,7 +321,7 @@ fn shown(document: &Document, mut findings: Vec<Finding>) -> Vec<Report> {
     if more > 0 {
         let message = format!("{more} more places of {} are wrong", title(document));
         let report = Report::new(Exit::Invalid, "invalid", message);
-        reports.push(report.help("mend the others first"));
+        reports.push(report.help("fix the others first"));
     }
     reports
 }

@@ -157,7 +157,7 @@ pub(super) fn refuse(part: &Part) -> Option<Report> {
         return None;
     }
     let instead = match (api, kind) {
-        ("core", _) => "leave it out: the admin token has all rights, and there are no roles",
+        ("core", _) => "leave it out: the admin token has all permissions, and there are no roles",
         ("kubernetes", "Application") => {
             let message = "this application of the Python Krake has no `spec.manifest`";
             let report = Report::new(Exit::Invalid, "not-here", message).help(

@@ -78,7 +78,10 @@ fn deleting_a_site_first_lists_the_applications_with_data_there() {
             .ok()
             .stderr;
         let lines: Vec<&str> = said.lines().collect();
-        assert!(lines[0].contains("wait for their user's word"), "{said}");
+        assert!(
+            lines[0].contains("wait for their user's confirmation"),
+            "{said}"
+        );
         assert!(lines[2].contains("with empty volumes"), "{said}");
         assert_eq!([lines[1], lines[3]], ["  default/db", "  default/cache"]);
         assert!(!said.contains("default/web"), "{said}");

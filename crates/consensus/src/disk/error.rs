@@ -58,7 +58,7 @@ pub enum DiskError {
     /// The files were rolled back: they lack entries that this node has acknowledged. It must not
     /// vote with them.
     #[error(
-        "the catalog's files were rolled back, perhaps by an old copy or snapshot of the disk: this node has acknowledged entry {acknowledged} of group {group}, but its log ended at {last}. Run `krake-node rejoin`: it puts the files aside and gets everything from the other nodes. If these have no majority without this node (one of two sites), first restore the catalog on one of them: run `krake-node backup` and `krake-node restore` there"
+        "the catalog's files were rolled back, perhaps by an old copy or snapshot of the disk: this node has acknowledged entry {acknowledged} of group {group}, but its log ended at {last}. Run `krake-node rejoin`: it puts the files aside and gets everything from the other nodes. If these have no quorum without this node (one of two sites), first restore the catalog on one of them: run `krake-node backup` and `krake-node restore` there"
     )]
     RolledBack {
         /// The group.
@@ -128,7 +128,7 @@ pub(super) fn lack(error: &std::io::Error) -> Option<&'static str> {
         error.kind(),
         std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded
     ) {
-        return Some("there is no room left; free 256 MiB or more");
+        return Some("there is no space left; free 256 MiB or more");
     }
     match Errno::from_raw(error.raw_os_error()?) {
         Errno::EMFILE => {

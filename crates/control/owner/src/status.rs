@@ -326,7 +326,7 @@ pub(crate) fn wishes_met(
         true => (
             true,
             Reason::WishesMet,
-            "all wishes about its sites are met".to_owned(),
+            "all preferences for its sites are met".to_owned(),
         ),
         false => (false, Reason::WishesBroken, unmet.join("; ")),
     };

@@ -97,14 +97,14 @@ impl KubernetesBackend {
             let (app, namespace) = (&ledger.app, &ledger.namespace);
             let why = refusals.values().next()?;
             Some(format!(
-                "{app} keeps running with rights that a new application would not get: {why}. Ask its user to remove that, delete it in namespace `{namespace}`, or allow it"
+                "{app} keeps running with permissions that a new application would not get: {why}. Ask its user to remove that, delete it in namespace `{namespace}`, or allow it"
             ))
         };
         let findings = known.values().filter_map(|known| finding(&known.ledger));
         let mut findings: Vec<String> = findings.collect();
         if findings.len() > NAMED_MAX {
             let more = findings.split_off(NAMED_MAX).len();
-            findings.push(format!("{more} more applications have such rights"));
+            findings.push(format!("{more} more applications have such permissions"));
         }
         findings
     }

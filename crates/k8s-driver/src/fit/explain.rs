@@ -105,7 +105,7 @@ fn lacks(
         (count, all) => format!("{count} of {} do not have", machines(all)),
     };
     if name == PODS {
-        return format!("{who} room for another pod");
+        return format!("{who} capacity for another pod");
     }
     let wanted = shown(name, coming.takes[resource]);
     let gap = shown(name, largest);
@@ -127,10 +127,10 @@ pub(super) fn explain(question: &Question<'_>, coming: &Coming<'_>, found: &Foun
     let is_open = found.refusals.contains(&None);
     if coming.is_everywhere() {
         let why = match reasons.as_str() {
-            "" => "pods that start beside it may take the room",
+            "" => "pods that start beside it may take the capacity",
             reasons => reasons,
         };
-        return format!("not every machine that it wants has room for its pod: {why}");
+        return format!("not every machine that it wants has capacity for its pod: {why}");
     }
     if !is_open {
         return reasons;
@@ -145,7 +145,7 @@ pub(super) fn explain(question: &Question<'_>, coming: &Coming<'_>, found: &Foun
         requests => format!(" of {}", requests.join(", ")),
     };
     let mut text = match coming.count {
-        1 => format!("pods that start beside it may take the room that its pod{each} needs"),
+        1 => format!("pods that start beside it may take the capacity that its pod{each} needs"),
         count if found.sure == 0 => format!("none of {count} pods{each} is sure to find a place"),
         count => format!(
             "only {} of {count} pods{each} are sure to find a place",

@@ -137,7 +137,7 @@ fn a_binding_is_refused_for_a_role_that_others_have_made() {
     assert_eq!(
         Vec::from_iter(refusals.into_values()),
         [
-            "RoleBinding `b` binds Role `r`, which has the right `patch namespaces`: this site refuses rights with which a pod can change its own confinement (`pod_rights`)"
+            "RoleBinding `b` binds Role `r`, which has the right `patch namespaces`: this site refuses permissions with which a pod can change its own confinement (`pod_rights`)"
         ]
     );
 }

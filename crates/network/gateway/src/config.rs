@@ -106,7 +106,7 @@ pub const KEYS: [(&str, &str); 31] = [
     ),
     (
         "gateway.trusted_proxies",
-        "The addresses or networks of proxies whose X-Forwarded-* fields and PROXY headers are believed, as an array",
+        "The addresses or networks of proxies whose X-Forwarded-* fields and PROXY headers are trusted, as an array",
     ),
     (
         "gateway.access_log",

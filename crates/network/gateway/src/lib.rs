@@ -225,7 +225,7 @@ impl Gateway {
         let config = &self.config;
         let failed = |key: &str, at| {
             format!(
-                "`gateway.{key}`: cannot listen at {at}; choose another address, or stop the program that has it (ports below 1024 need CAP_NET_BIND_SERVICE)"
+                "`gateway.{key}`: cannot listen at {at}; choose another address, or stop the process that uses it (ports below 1024 need CAP_NET_BIND_SERVICE)"
             )
         };
         let open =

@@ -174,7 +174,7 @@ Some(format!("no gateway has a certificate for {host} yet, so HTTPS fails: an op
             let why = why.min().map(|(_, why)| why);
             let address = format!("https://{host}");
             if having.is_empty() {
-                problems.push(why.unwrap_or_else(|| "no gateway that its constraints allow ends TLS: an operator has to set `gateway.acme` or `gateway.certificates`".to_owned()));
+                problems.push(why.unwrap_or_else(|| "no gateway that its constraints allow terminates TLS: an operator has to set `gateway.acme` or `gateway.certificates`".to_owned()));
             } else if !served.contains(&address) {
                 served.push(address);
                 let stuck = having.iter().find_map(|(name, gateway)| {

@@ -210,7 +210,7 @@ fn timed(
         _ if is_drawn(best, own) => {
             format!("{} is home and has been able to take it", best.site.target)
         }
-        (None, Some(wish)) => format!("{current} breaks a wish: {}", wish.message),
+        (None, Some(wish)) => format!("{current} violates a preference: {}", wish.message),
         (None, None) if problem.policy.uses_min_gains => format!(
             "{} is better than {current} by more than the minimum gain ({})",
             best.site.target,

@@ -141,7 +141,7 @@ fn check_machines(
     if !needs.largest.fits(&room.largest) {
         reject(Filter::Capacity, &|| {
             let gap = capacity_message(&needs.largest, &room.largest);
-            format!("no machine has room for its largest pod: {gap}")
+            format!("no machine has capacity for its largest pod: {gap}")
         });
     }
     if let Some(name) = needs.others.iter().find(|name| !room.may_have(name)) {

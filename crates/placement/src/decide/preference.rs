@@ -65,7 +65,7 @@ pub(super) fn by_wishes(judged: &[Judged<'_>]) -> Option<String> {
         let is_better = other.candidate.score > best.candidate.score;
         let wish = mended(best, Some(other)).filter(|_| is_better)?;
         Some(format!(
-            "{} breaks the fewest wishes; {} scores better, but {}",
+            "{} violates the fewest preferences; {} scores better, but {}",
             best.site.target, other.site.target, wish.message
         ))
     })

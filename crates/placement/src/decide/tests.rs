@@ -163,7 +163,7 @@ fn a_site_without_the_machine_that_an_application_needs_is_not_asked() {
     };
     assert_eq!(
         why("de"),
-        "no machine has room for its largest pod: needs 1000m CPU, 900m are free"
+        "no machine has capacity for its largest pod: needs 1000m CPU, 900m are free"
     );
     assert_eq!(why("no"), "no machine has nvidia.com/gpu free");
     assert_eq!(why("se"), "no machine has nvidia.com/gpu free");

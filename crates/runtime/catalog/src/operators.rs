@@ -27,7 +27,7 @@ pub fn finding(catalog: &Catalog, site: &str, file: &Path) -> Option<(String, St
         let file = file.display();
         (
             format!(
-                "the admin token lies in {file} at {site}, whose operator has all rights with it"
+                "the admin token lies in {file} at {site}, whose operator has all permissions with it"
             ),
             "keep the token where only administrators can read it, and remove the file".to_owned(),
         )

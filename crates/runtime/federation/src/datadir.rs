@@ -52,7 +52,7 @@ pub enum DataDirError {
         source: std::io::Error,
     },
     /// The disk is full.
-    #[error("there is no room left for {}: free 64 MiB or more and start the node again", path.display())]
+    #[error("there is no space left for {}: free 64 MiB or more and start the node again", path.display())]
     Full {
         /// The file.
         path: PathBuf,
@@ -108,7 +108,7 @@ pub enum DataDirError {
         path: PathBuf,
     },
     /// A newer program wrote the directory.
-    #[error("the data directory {} has format {found}, this program knows {}; use the krake-node that wrote it or a newer one", path.display(), level::NEWEST)]
+    #[error("the data directory {} has format {found}, this binary supports {}; use the krake-node that wrote it or a newer one", path.display(), level::NEWEST)]
     Format {
         /// The directory.
         path: PathBuf,

@@ -207,7 +207,7 @@ impl Owner {
             Ok(Reply::IfTheseLeave(leavers)) => Some(Answer::IfTheseLeave(leavers)),
             Ok(Reply::Later) => Some(Answer::Later),
             Ok(Reply::Refused { reason } | Reply::Forbidden { reason }) => {
-                debug!(%app, %site, reason, "no room in an exchange");
+                debug!(%app, %site, reason, "no capacity in an exchange");
                 Some(Answer::Refused)
             }
             Ok(_) => Some(Answer::Refused),

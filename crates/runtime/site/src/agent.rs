@@ -301,7 +301,7 @@ impl Agent {
             findings.push((
                 format!("{site} cannot check all that an application needs before it accepts it"),
                 format!(
-                    "give its node the right to {}, as in examples/cluster-role.yaml",
+                    "give its node permission to {}, as in examples/cluster-role.yaml",
                     rights.join(", ")
                 ),
             ));

@@ -48,7 +48,7 @@ const DAMAGED: &str = "restore it from a backup; or move it away while the feder
 pub enum LedgerError {
     /// It cannot be opened.
     #[error(
-        "the site's ledger {path} cannot be opened: {cause}. When its disk has room and works, start the node again; if the file is damaged, {DAMAGED}"
+        "the site's ledger {path} cannot be opened: {cause}. When its disk has free space and works, start the node again; if the file is damaged, {DAMAGED}"
     )]
     Closed {
         /// The file.

@@ -96,7 +96,7 @@ pub struct SetupArguments {
     )]
     pub(crate) public_address: Option<String>,
 
-    /// Kubeconfig of an administrator, or of an account that has the node's rights
+    /// Kubeconfig of an administrator, or of an account that has the node's permissions
     #[arg(long, value_name = "FILE", help_heading = "Kubernetes")]
     pub(crate) kubeconfig: Option<String>,
     /// Context in the kubeconfig, if it has several
@@ -105,8 +105,9 @@ pub struct SetupArguments {
     /// Image of the guard, which the cluster must have or be able to pull, or `none`
     #[arg(long, value_name = "IMAGE", help_heading = "Kubernetes")]
     pub(crate) guard_image: Option<String>,
-    /// Rights that applications may give to their pods: strict (reading, events and Leases) for a
-    /// site that strangers use, baseline, or any [proposal: strict with --join, else baseline]
+    /// Permissions that applications may give to their pods: strict (reading, events and Leases)
+    /// for a site that strangers use, baseline, or any [proposal: strict with --join, else
+    /// baseline]
     #[arg(long, value_name = "LIST", help_heading = "Kubernetes")]
     pub(crate) pod_rights: Option<String>,
     /// Whether namespaces get their real names in the cluster, so that db.shop.svc.cluster.local

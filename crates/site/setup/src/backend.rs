@@ -64,7 +64,7 @@ fn ask_pod_rights(
     if !is_asked && given.pod_rights.is_none() {
         return Ok(None);
     }
-    let text = "Rights of pods: strict (reading, events and Leases) if strangers use this site, or baseline";
+    let text = "Permissions of pods: strict (reading, events and Leases) if strangers use this site, or baseline";
     let question = Question::new(text, "--pod-rights", given.pod_rights.as_deref());
     dialogue.ask(&question.proposing(Some("strict")), |list| match list {
         "strict" | "baseline" | "any" => Ok(Some(list.to_owned())),

@@ -40,7 +40,7 @@ async fn connect(path: &Path, context: &str) -> anyhow::Result<(Installer, bool)
     let missing = installer.missing_rights().await?;
     if !missing.is_empty() {
         bail!(
-            "the user of {} is no administrator of {}, and lacks {} rights that the node needs, such as: {}. Give an administrator's kubeconfig, or have the roles of cluster-role.yaml bound to this user",
+            "the user of {} is no administrator of {}, and lacks {} permissions that the node needs, such as: {}. Give an administrator's kubeconfig, or have the roles of cluster-role.yaml bound to this user",
             path.display(),
             installer.url(),
             missing.len(),

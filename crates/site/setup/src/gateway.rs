@@ -102,7 +102,7 @@ fn check_ports(draft: &Draft) -> anyhow::Result<()> {
                 let cure = match error.kind() {
                     ErrorKind::AddrNotAvailable => "Give an address of this machine".to_owned(),
                     ErrorKind::AddrInUse => format!(
-                        "Stop the program that has the port (`ss -tulpn` names it), or choose another one: --set 'gateway.{key}=[\"IP:PORT\"]'"
+                        "Stop the process that has the port (`ss -tulpn` names it), or choose another one: --set 'gateway.{key}=[\"IP:PORT\"]'"
                     ),
                     _ => format!("Choose another port: --set 'gateway.{key}=[\"IP:PORT\"]'"),
                 };

@@ -34,7 +34,7 @@ use self::service::Extra;
 use self::site::{Draft, Entry};
 
 /// What the founder of a federation with limited operators has to know.
-const LIMITED: &str = "each operator manages only its own site. For users, invitations and applications, give krakectl the admin token with --token-file; keep it outside the data directory.\nThis prevents mistakes and casual access: an operator can still read all that is not sealed on its disk, and write it with a changed program";
+const LIMITED: &str = "each operator manages only its own site. For users, invitations and applications, give krakectl the admin token with --token-file; keep it outside the data directory.\nThis prevents mistakes and casual access: an operator can still read all that is not sealed on its disk, and write it with a modified binary";
 
 /// The steps of a setup that only a node can do.
 pub trait Node {

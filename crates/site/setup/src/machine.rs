@@ -152,7 +152,7 @@ pub(crate) fn check_peer_ports(config: &Config) -> anyhow::Result<()> {
         let bound = TcpListener::bind(at).and_then(|_| UdpSocket::bind(at));
         bound.map_err(|error| {
             anyhow!(
-                "cannot listen at {at}: {error}. Stop the program that has the port (`ss -tulpn` names it), or give another port"
+                "cannot listen at {at}: {error}. Stop the process that has the port (`ss -tulpn` names it), or give another port"
             )
         })?;
     }
@@ -164,7 +164,7 @@ pub(crate) fn check_api(config: &Config) -> anyhow::Result<()> {
     for address in &config.api.listen {
         TcpListener::bind(address).map_err(|error| {
             anyhow!(
-                "the API cannot listen at {address}: {error}. Stop the program that has the port (`ss -tlpn` names it), or choose another one: --set 'api.listen=[\"127.0.0.1:PORT\"]'"
+                "the API cannot listen at {address}: {error}. Stop the process that has the port (`ss -tlpn` names it), or choose another one: --set 'api.listen=[\"127.0.0.1:PORT\"]'"
             )
         })?;
     }

@@ -153,7 +153,7 @@ pub(crate) fn ask_organisation(
             return Ok(());
         }
         show(
-            "In one organisation, each site's operator has all rights. Otherwise an operator manages\nonly its own site, and all else needs an administrator's login.\n",
+            "In one organisation, each site's operator has all permissions. Otherwise an operator\nmanages only its own site, and all else needs an administrator's login.\n",
         );
     }
     let text = "Do all sites belong to one organisation";

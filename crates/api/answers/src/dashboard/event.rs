@@ -205,7 +205,7 @@ pub(crate) struct App {
     pub(super) several: bool,
     pub(super) ready: Option<String>,
     pub(super) rollout: Option<RolloutStatus>,
-    /// The wishes that are not met.
+    /// The preferences that are not met.
     pub(super) wishes: String,
     /// Why it is not ready.
     pub(super) message: String,

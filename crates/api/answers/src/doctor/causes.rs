@@ -176,7 +176,7 @@ fn of_silent(status: &FederationStatus, site: &SiteStatus, residents: &Residents
             Severity::Minor,
         ),
         "Restarting" => (
-            format!("{name} is restarting: its node was stopped in order"),
+            format!("{name} is restarting: its node shut down gracefully"),
             "start its node; most of its applications wait up to 2 minutes before they fail over"
                 .to_owned(),
             Severity::Minor,

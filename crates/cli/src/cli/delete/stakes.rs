@@ -45,7 +45,7 @@ fn fates(apps: &[Value], site: &str) -> String {
     for (fate, what) in [
         (
             Fate::Waits,
-            "move with their volumes if the site can still hand these over. Otherwise they wait for their user's word (`krakectl move NAMESPACE/APP --use-standby`, or `--to SITE --abandon-data`), or until the site joins again under its name",
+            "move with their volumes if the site can still hand these over. Otherwise they wait for their user's confirmation (`krakectl move NAMESPACE/APP --use-standby`, or `--to SITE --abandon-data`), or until the site joins again under its name",
         ),
         (
             Fate::StartsEmpty,

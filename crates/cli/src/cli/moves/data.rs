@@ -42,7 +42,7 @@ pub(super) fn origin(target: &Target, app: &Value) -> Outcome<String> {
         (Some(one), _) => return Ok(one.from),
         (None, Some(site)) => return Ok(site.to_owned()),
         (None, None) => (
-            format!("{name} has no move with data to call off"),
+            format!("{name} has no move with data to cancel"),
             "SITE".to_owned(),
         ),
     };

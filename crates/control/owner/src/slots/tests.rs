@@ -256,7 +256,8 @@ fn a_wish_that_cannot_be_met_is_reported_and_met_later() {
     tour.world.sites[3].free.pods = 1;
     let preview = preview(&tour.app, &tour.slots, &tour.world, &BTreeMap::new());
     assert_eq!(tour.pass(0).copies(), "1:one 2:one");
-    let unmet = "1 of 2 values of country (site4: it has no room for 8 pods with 0m CPU and 0 MiB)";
+    let unmet =
+        "1 of 2 values of country (site4: it has no capacity for 8 pods with 0m CPU and 0 MiB)";
     assert_eq!(
         tour.said("WishesMet"),
         format!("False WishesBroken: {unmet}")

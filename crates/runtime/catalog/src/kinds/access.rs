@@ -111,7 +111,7 @@ fn user() -> Kind {
         free_names: true,
         ..kind("User", USERS, &[], false)
     };
-    let about = "A person or a program that shows tokens.";
+    let about = "A person or a client that authenticates with tokens.";
     own(about, structural_schema::<UserSpec>(), columns, base)
 }
 

@@ -12,7 +12,7 @@ pub const OF_CLUSTER: &str = "this kind belongs to a whole cluster, and plain ob
 /// What to do with an object by which a program extends a cluster.
 pub const OF_OPERATOR: &str = "this kind belongs to a whole cluster, so this is software for a site's operator, who installs it in the site's cluster. If it works without this object, leave that out with a value such as `admissionWebhooks.enabled=false`, or put it into an Application with `krakectl apply --name NAME -f FILE`";
 /// What to do with a role for pods in a whole cluster.
-pub const OF_ROLES: &str = "pods get rights only in their own namespace: use a Role and a RoleBinding. Charts have values for that, such as `rbac.namespaced=true`, `createClusterRoles=false` or `rbac.create=false`. A program that needs a whole cluster is software for a site's operator";
+pub const OF_ROLES: &str = "pods get permissions only in their own namespace: use a Role and a RoleBinding. Charts have values for that, such as `rbac.namespaced=true`, `createClusterRoles=false` or `rbac.create=false`. Software that needs cluster-wide permissions is for a site's operator";
 /// What to do with the definition of a kind that the federation does not know.
 pub const OF_DEFINITION: &str = "only an administrator of the federation makes a kind known, by applying its CRD. Ask one, or leave the CRD out (Helm: --skip-crds, or a value such as `crds.install=false`). A chart with the kind's controller is software for a site's operator";
 /// What to do with an object of another kind that is not served.

@@ -461,7 +461,7 @@ pub async fn readmit(
     }
     let last = last.unwrap_or_else(|| "no member could be reached".to_owned());
     bail!(
-        "no other member gave this node another replica id within {} s ({last}). Check that a majority of them runs and can be reached from here; if a majority is lost permanently, restore a backup with krake-node restore FILE",
+        "no other member gave this node another replica id within {} s ({last}). Check that a quorum of them runs and can be reached from here; if the quorum is lost permanently, restore a backup with krake-node restore FILE",
         READMIT_TIME.as_secs()
     )
 }

@@ -185,7 +185,7 @@ fn check_role(namespace: &str, role: &Role) -> Result<(), Cause> {
         .map(Rule::size)
         .fold(0, usize::saturating_add);
     if rights > RIGHTS_MAX {
-        let text = format!("must give at most {RIGHTS_MAX} single rights: split the role");
+        let text = format!("must give at most {RIGHTS_MAX} single permissions: split the role");
         return Err(Cause::new("rules", text));
     }
     Ok(())
@@ -203,7 +203,7 @@ fn check_subjects(namespace: &str, binding: &Value) -> Result<(), Cause> {
             }
             Some(ACCOUNT) if !is_for_accounts(binding) => (
                 "kind",
-                "cannot be ServiceAccount beside users or groups: these get rights in the federation, and accounts at the sites. Write two bindings",
+                "cannot be ServiceAccount beside users or groups: these get permissions in the federation, and accounts at the sites. Write two bindings",
             ),
             Some(ACCOUNT) if !["", namespace].contains(&named) => (
                 "namespace",
@@ -346,7 +346,7 @@ impl Checks {
             && let old @ [_, ..] = &self.federation.not_reading(formats::ACCESS)[..]
         {
             return Err(ApiError::forbidden(format!(
-                "users, rights and quotas hold only when every node knows them, and these nodes are too old or have not started yet: {}",
+                "users, permissions and quotas hold only when every node knows them, and these nodes are too old or have not started yet: {}",
                 old.join(", ")
             )));
         }

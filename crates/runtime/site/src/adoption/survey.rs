@@ -300,11 +300,11 @@ impl Adoptions {
         let subjects = bindings.flat_map(|one| list(one, "subjects"));
         let subjects = BTreeSet::from_iter(subjects.filter_map(|one| one["name"].as_str()));
         plan.name(
-            "These users and groups have rights in the federation's namespace already",
+            "These users and groups have permissions in the federation's namespace already",
             subjects.into_iter().map(str::to_owned),
         );
         plan.name(
-            "Stop these programs from syncing it at the site, or they undo each change",
+            "Stop these tools from syncing it at the site, or they undo each change",
             BTreeSet::from_iter(adopted.filter_map(adoption::gitops_of).map(str::to_owned)),
         );
         Ok(plan)

@@ -146,7 +146,7 @@ impl Leases {
         if let Some(left) = self.left(uid) {
             return Ok(Some(left));
         }
-        let message = "this site cannot confirm its lease (failover.mode: exclusive): it does not reach a majority, or its disk is full";
+        let message = "this site cannot confirm its lease (failover.mode: exclusive): it does not reach a quorum, or its disk is full";
         let report = self
             .context
             .reports(assignment)

@@ -121,7 +121,7 @@ impl Gateways {
             if let Some(problem) = backend.gateway.problem() {
                 find(
                     format!("is not reached by the Services of other sites: {problem}"),
-                    "its node needs the rights to services and endpointslices that examples/cluster-role.yaml has, and `gateway.pods` an address that pods reach",
+                    "its node needs the permissions for services and endpointslices that examples/cluster-role.yaml has, and `gateway.pods` an address that pods reach",
                 );
             }
         }

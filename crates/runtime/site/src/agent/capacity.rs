@@ -379,7 +379,7 @@ impl Capacity {
             (table.workloads_beside(request.uid), is_known)
         };
         if terms.is_agreed && !is_known {
-            return Err(refused("the promise of room has ended".to_owned()));
+            return Err(refused("the reservation has ended".to_owned()));
         }
         if !is_known {
             let objection = self.power_objection(backend, &workload, request.needs)(&[]);
@@ -397,7 +397,7 @@ impl Capacity {
         let pods = inventory.total.pods.saturating_sub(inventory.free.pods);
         if is_bid && !backend.market.lock().takes_bid(pods, now()) {
             return Err(refused(
-                "too many applications bid for room here".to_owned(),
+                "too many applications bid for capacity here".to_owned(),
             ));
         }
         let asking = Asking {

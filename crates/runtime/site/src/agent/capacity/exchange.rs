@@ -52,7 +52,7 @@ pub(super) async fn computed<T: Send + 'static>(
         found
     };
     let found = tokio::task::spawn_blocking(compute).await.ok().flatten();
-    found.ok_or_else(|| BackendError::new(Code::Busy, "the room could not be computed"))
+    found.ok_or_else(|| BackendError::new(Code::Busy, "the free capacity could not be computed"))
 }
 
 impl Capacity {
@@ -122,7 +122,7 @@ impl Capacity {
         let found = computed(survey, move |fits| {
             applicant.find_room(&residents, fits, is_allowed, now)
         });
-        let taken = "the room is promised to applications that wait for others to leave";
+        let taken = "the capacity is promised to applications that wait for others to leave";
         let why = if may_wait {
             full()
         } else {

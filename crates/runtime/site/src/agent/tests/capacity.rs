@@ -98,7 +98,7 @@ async fn an_application_that_waits_for_its_turn_costs_the_cluster_nothing() {
         is_agreed: true,
         ..voluntary
     };
-    let ended = refused("the promise of room has ended");
+    let ended = refused("the reservation has ended");
     assert_eq!(site.capacity.bid(request(8, 0), agreed).await, ended);
 }
 

@@ -89,6 +89,16 @@ lint_dashboard() {
     { echo "ui/dist does not match its sources: run 'npm run build' in ui/" && exit 1; }
 }
 
+# mdBook exits with 0 after a warning, so any line of its log at that level is a failure.
+lint_book() {
+  need mdbook 'mdbook=0.5'
+  need python3 python
+  local log
+  if ! log=$(MDBOOK_LOG=warn mdbook build --dest-dir "$cache/book" 2>&1) || [ -n "$log" ]; then
+    echo "$log" && exit 1
+  fi
+}
+
 lint_rust() {
   cargo clippy --workspace --all-features --all-targets --locked -- -D warnings
   cargo clippy --workspace --all-features --test 'system-*' --locked -- -D warnings
@@ -98,6 +108,7 @@ lints() {
   step format cargo fmt --all --check
   step "shell, Python and Go" lint_scripts
   step "the dashboard's sources" lint_dashboard
+  step "the manual as a book" lint_book
   step "clippy, with all suites and benchmarks" lint_rust
 }
 

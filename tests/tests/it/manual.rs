@@ -1,9 +1,26 @@
-//! The manual is whole: its links resolve, its index names every page, and its reference has every
-//! label and annotation of the code.
+//! The manual is complete: its links and those that the binaries print resolve, its indexes name
+//! every page, and its reference has every label and annotation of the code.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
+
+/// The places below `docs/` that released binaries print. They must stay, even if today's code
+/// prints others.
+const RELEASED: [&str; 12] = [
+    "alerts.md",
+    "backends/kubevirt.md",
+    "backends/openshift.md",
+    "backends/openstack.md",
+    "databases.md",
+    "machines.md",
+    "operate/recovery.md",
+    "operate/transfers.md",
+    "reference/krakectl.md",
+    "reference/node-toml.md",
+    "trust.md#when-a-holder-loses-its-files",
+    "upgrade.md",
+];
 
 fn repository() -> PathBuf {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
@@ -57,6 +74,25 @@ fn anchors(page: &Path) -> BTreeSet<String> {
     let text = prose(page);
     let headings = text.lines().filter(|line| line.starts_with('#'));
     headings.map(anchor).collect()
+}
+
+/// Whether a page below `docs/` exists, and has the anchor that may follow its name.
+fn exists(place: &str) -> bool {
+    let (page, anchor) = place.split_once('#').unwrap_or((place, ""));
+    let page = repository().join("docs").join(page);
+    page.is_file() && (anchor.is_empty() || anchors(&page).contains(anchor))
+}
+
+/// The places below `docs/` that a source names, such as `trust.md#after-a-restore`.
+fn places(source: &str) -> Vec<String> {
+    let is_end = |letter: char| !letter.is_ascii_alphanumeric() && !"/.#-_".contains(letter);
+    let rests = source.split("docs/").skip(1);
+    let paths = rests.filter_map(|rest| rest.split(is_end).next());
+    let pages = paths.filter(|path| path.contains(".md"));
+    // The full stop of a sentence is not part of the path.
+    pages
+        .map(|page| page.trim_end_matches('.').to_owned())
+        .collect()
 }
 
 /// The sources of the product below a path, without tests.
@@ -124,8 +160,37 @@ fn an_index_names_every_page() {
         page == index || is_in(&index, page) || is_in(&index, &own) && is_in(&own, page)
     };
     let mut missing = files(&docs, "md");
-    missing.retain(|page| !is_named(page));
+    // The book's table of contents is an index itself.
+    missing.retain(|page| *page != docs.join("SUMMARY.md") && !is_named(page));
     assert!(missing.is_empty(), "no index names {missing:#?}");
+}
+
+#[test]
+fn the_book_lists_every_page() {
+    let docs = repository().join("docs");
+    let summary = docs.join("SUMMARY.md");
+    let listed = BTreeSet::from_iter(links(&summary).into_iter().map(|(file, _)| file));
+    let mut missing = files(&docs, "md");
+    missing.retain(|page| *page != summary && !listed.contains(page));
+    assert!(missing.is_empty(), "docs/SUMMARY.md lacks {missing:#?}");
+}
+
+#[test]
+fn the_places_that_released_binaries_print_exist() {
+    let missing = Vec::from_iter(RELEASED.into_iter().filter(|place| !exists(place)));
+    assert!(missing.is_empty(), "docs/ lacks {missing:#?}");
+}
+
+#[test]
+fn the_places_that_the_code_names_exist() {
+    let all = ["crates", "node/src", "testnet/src"].map(sources).concat();
+    let mut named = BTreeSet::from_iter(all.iter().flat_map(|source| places(source)));
+    assert!(
+        named.iter().any(|place| place.contains('#')),
+        "the search no longer finds an anchor"
+    );
+    named.retain(|place| !exists(place));
+    assert!(named.is_empty(), "docs/ lacks {named:#?}");
 }
 
 #[test]

@@ -1,22 +1,34 @@
-//! The README's tour and the tutorial do what they promise. The commands come from the pages, and
+//! The README's tour and the tutorials do what they promise. The commands come from the pages, and
 //! each must succeed unless the test expects otherwise.
 
 use crate::reader::{Reader, commands, page};
 
+/// The commands in the `sh` blocks of a text.
+fn shell_commands(text: &str) -> Vec<String> {
+    let blocks = text.split("```sh\n").skip(1);
+    let lines = blocks.flat_map(|block| block.split("```").next().expect("a block").lines());
+    commands(lines.map(str::trim).filter(|line| !line.is_empty()))
+}
+
 #[test]
-fn the_tour_of_the_readme_works_in_its_order() {
+fn the_tour_of_the_readme_and_the_tutorial_work_in_their_order() {
     let readme = page("README.md");
     let (start, tour) = readme.split_once("\n## What to try\n").expect("the tour");
     let tour = tour.split("\n## ").next().expect("the tour");
-    let mut reader = Reader::new(commands(
-        tour.lines().filter_map(|line| line.strip_prefix("    ")),
-    ));
+    let tutorial = page("docs/tutorial.md");
+    let mut reader = Reader::new([tour, tutorial.as_str()].map(shell_commands).concat());
     let first = "cargo run --bin krake-testnet -- ";
     let (_, arguments) = start.split_once(first).expect("the first command");
     let arguments = arguments.lines().next().expect("its arguments");
     let up = reader.aside(&format!("target/debug/krake-testnet {arguments} --detach"));
     assert!(up.contains("The app shop runs at stockholm"), "{up}");
 
+    follow_the_tour(&mut reader);
+    follow_the_tutorial(&mut reader);
+    reader.finish();
+}
+
+fn follow_the_tour(reader: &mut Reader) {
     reader.sees("why shop", &["runs at stockholm", "carbon"]);
     reader.watches("get apps -w", &["shop", "Running", "paris"]);
     reader.sees("carbon=21", &[]);
@@ -27,6 +39,18 @@ fn the_tour_of_the_readme_works_in_its_order() {
         said.contains("No resources found")
     });
 
+    reader.sees("expose service/web", &["://web.web.localhost"]);
+    reader.sees("set -n web", &["moves from stockholm to dresden"]);
+    reader.sees("get deployments,pods", &["deployment.apps/web", "objects"]);
+    reader.sees("examples/sweep.yaml", &["job.batch/sweep-100 created"]);
+    reader.sees("get jobs", &["SITE", "sweep-100"]);
+    reader.sees("why job", &["Job lab/sweep-100 waits"]);
+    reader.sees("condition=complete", &["job.batch/sweep-100 condition met"]);
+}
+
+/// The tutorial continues in the shell and the federation of the tour.
+fn follow_the_tutorial(reader: &mut Reader) {
+    reader.sees("get pods -A", &["\nweb "]);
     reader.sees("several-sites.yaml", &["Running", "3/3 sites"]);
     let failed = ["1 of 3 sites have", "CrashLoopBackOff", "was rolled back"];
     reader.ends_with("several-sites-broken.yaml", 1, &failed);
@@ -34,17 +58,9 @@ fn the_tour_of_the_readme_works_in_its_order() {
     reader.aside("krakectl rollout status news");
     reader.sees("why classifier", &["runs at warsaw"]);
 
-    reader.sees("expose service/web", &["://web.web.localhost"]);
-    reader.sees("set -n web", &["moves from stockholm to dresden"]);
-    reader.sees("get deployments,pods", &["deployment.apps/web", "objects"]);
-    reader.sees("get pods -A", &["\nweb "]);
-    reader.sees("examples/sweep.yaml", &["job.batch/sweep-100 created"]);
-    reader.sees("get jobs", &["SITE", "sweep-100"]);
-    reader.sees("why job", &["Job lab/sweep-100 waits"]);
-    reader.sees("condition=complete", &["job.batch/sweep-100 condition met"]);
-    reader.sees("apply --name till", &["till", "Running"]);
     reader.sees("plan -f", &["default/blog"]);
     reader.sees("apply -f app.yaml", &["blog created", "Running"]);
+    reader.sees("apply --name till", &["till", "Running"]);
 
     let doctor = reader.read_to("--context lisbon doctor");
     let code = reader.repeats(&doctor, |said| said.contains("cannot be changed now"));
@@ -52,11 +68,10 @@ fn the_tour_of_the_readme_works_in_its_order() {
     reader.sees("--consistency local", &["as lisbon has it", "shop"]);
     reader.sees("--context dresden", &["shop", "blog"]);
     reader.sees("status --wait", &["nothing is wrong"]);
-    reader.finish();
 }
 
 #[test]
-fn the_tutorial_works_in_its_order() {
+fn the_tutorial_for_operators_works_in_its_order() {
     // Other tests may run at the same time, so each port of the page becomes a reserved one.
     let mut tutorial = page("docs/operate/tutorial.md");
     for (row, prefix) in ["750", "751", "752"].into_iter().enumerate() {
@@ -65,14 +80,11 @@ fn the_tutorial_works_in_its_order() {
         tutorial = tutorial.replace(&port, &format!(":${{ports[{row} * 3 + number - 1]}}"));
         tutorial = tutorial.replace(&format!(":{prefix}1"), &format!(":${{ports[{row} * 3]}}"));
     }
-    let blocks = tutorial.split("```sh\n").skip(1);
-    let lines = blocks.flat_map(|block| block.split("```").next().expect("a block").lines());
-    let lines = lines.filter_map(|line| line.strip_prefix("   "));
-    let mut reader = Reader::new(commands(lines.filter(|line| !line.is_empty())));
+    let mut reader = Reader::new(shell_commands(&tutorial));
     let ports = krake_testnet::ports::allocate(reader.directory(), 9).expect("free ports");
     let ports: Vec<String> = ports.iter().map(u16::to_string).collect();
     reader.aside(&format!("ports=({})", ports.join(" ")));
-    // The test has built the programs already.
+    // The test has built the binaries already.
     reader.read_to("cargo build");
 
     // A person does not type the next step before the clusters have started.

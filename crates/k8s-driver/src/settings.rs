@@ -34,8 +34,8 @@ pub struct Settings {
     #[serde(default)]
     pub real_names: bool,
     /// Further names that `real_names` does not give, such as `monitoring` or `team-*`. Always
-    /// reserved are `default`, `kube-*`, `openshift*`, `krake`, `krake-*`, `svc`, `com`, `net`,
-    /// `org`, `io` and the site's country code.
+    /// reserved are `default`, `kube-*`, `openshift*`, `krake`, `krake-*`, `probes-for-krake-*`,
+    /// `svc`, `com`, `net`, `org`, `io`, `internal`, `local` and the site's country code.
     #[serde(default)]
     pub reserved_names: Vec<String>,
     /// The namespace in the cluster, unless it gets its real name. `{namespace}` stands for the

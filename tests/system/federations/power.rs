@@ -213,7 +213,7 @@ fn an_application_that_only_one_site_can_run_saves_and_loses_nothing() {
 
 #[test]
 fn beside_services_the_limit_admits_and_stops_jobs() {
-    let net = Testnet::small(&["--sites", "3"]);
+    let net = Testnet::small(&["--sites", "3", "--gateways"]);
     let runs = Runs::record(&net);
     let mut web = service("web", &json!({}))["spec"]["source"]["manifests"][0].take();
     web["metadata"]["namespace"] = "lab".into();

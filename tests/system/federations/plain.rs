@@ -99,3 +99,17 @@ fn a_policy_that_is_applied_after_its_objects_has_one_manager() {
     assert_eq!(managers.len(), 1, "{managers:?}");
     succeeded(&ctl(&net, "doctor"));
 }
+
+#[test]
+fn set_waits_for_a_workload_that_was_just_installed_and_for_all_its_sites() {
+    let net = Testnet::small(&["--sites", "3", "--set", "defaults.overlap=1s"]);
+    succeeded(&ctl(&net, "set --require country=DE"));
+    succeeded(&node(&net).apply(&app("web", "10m", "carbon")["spec"]["source"]["manifests"][0]));
+    assert_eq!(ctl(&net, "set --sites 2 --wait").status.code(), Some(8));
+
+    let set = net.krakectl(&["set", "--require", "country in (DE, FR)", "--wait"]);
+    succeeded(&set);
+    assert!(!String::from_utf8(set.stderr).unwrap().contains("warning"));
+    let stored = node(&net).get(&["applications", "objects"]).unwrap();
+    assert_eq!(stored["status"]["sites"], "2/2");
+}

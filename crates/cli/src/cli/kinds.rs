@@ -68,7 +68,9 @@ pub async fn select(session: &Session, what: &[String]) -> Outcome<Vec<Selection
     let slashed = what.iter().filter(|word| word.contains('/')).count();
     if slashed > 0 {
         if slashed != what.len() {
-            return Err(usage("write either KIND NAME… or KIND/NAME…, not both"));
+            return Err(usage(
+                "write either KIND NAME… or KIND/NAME…, not both; -n names a namespace",
+            ));
         }
         let mut selections: Vec<Selection> = Vec::new();
         for word in what {

@@ -98,7 +98,7 @@ pub async fn token(session: &Session, command: &TokenCommand) -> Outcome {
                 .as_deref()
                 .map_or_else(String::new, |site| format!(" as {site}"));
             session.ui.note(&format!(
-                "one site can join{who} until {} (id {}): krake-node join TOKEN",
+                "one site can join{who} until {} (id {}): krake-node setup, or with a configuration krake-node join TOKEN",
                 token.expires_at.to_seconds_string(),
                 token.id
             ));

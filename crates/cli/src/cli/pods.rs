@@ -182,11 +182,13 @@ impl Choice {
                 return report.help(format!("{why} says what it waits for")).into();
             }
             (Err(_), None) if WORKLOADS.contains(&namespace) => {
+                let text = format!("there is no application {app} in the namespace {namespace}");
                 let help = format!(
-                    "`{namespace}` is read as a namespace: name an application or a Helm release, or use kubectl for {}",
-                    self.app
+                    "name an application or a Helm release without `{namespace}/`, or use kubectl"
                 );
-                return report.help(help).into();
+                return Report::new(Exit::NotFound, "not-found", text)
+                    .help(help)
+                    .into();
             }
             (Err(error), None) => return error.into(),
             (Err(_), Some(path)) => {

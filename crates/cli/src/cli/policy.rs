@@ -5,7 +5,7 @@ pub mod expose;
 pub mod set;
 mod settings;
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use http::Method;
@@ -24,6 +24,8 @@ use crate::client::{ClientError, FIELD_MANAGER, MERGE_PATCH, Request, Response};
 
 /// How often a change is made anew after another write to the Application. Each status is one.
 const ATTEMPTS: usize = 10;
+/// How long a node may take to put new plain objects into their Application.
+const COMPOSE_TIME: Duration = Duration::from_secs(3);
 /// The flag for each field at which a node may refuse a policy.
 const FLAGS: [(&str, &str); 4] = [
     ("placement.jobs", "--jobs once|each sets this field"),
@@ -81,6 +83,27 @@ async fn read(session: &Session, target: &Target) -> Outcome<Value> {
         }
         found => Ok(found?),
     }
+}
+
+/// Waits a moment if workloads have just been installed, so that the plan has them.
+async fn await_manifests(session: &Session, target: &Target) -> Outcome {
+    let is_empty = async || Outcome::Ok(manifests(&read(session, target).await?).is_empty());
+    if target.name != APP || !is_empty().await? {
+        return Ok(());
+    }
+    let (mut has_workloads, begun) = (false, Instant::now());
+    for plural in ["deployments", "statefulsets", "daemonsets"] {
+        let path = format!(
+            "/apis/apps/v1/namespaces/{}/{plural}?limit=1",
+            target.namespace
+        );
+        let found = session.client.get(&path).await;
+        has_workloads |= found.is_ok_and(|all| !list(&all, "items").is_empty());
+    }
+    while has_workloads && begun.elapsed() < COMPOSE_TIME && is_empty().await? {
+        tokio::time::sleep(COMPOSE_TIME / 20).await;
+    }
+    Ok(())
 }
 
 fn with_help(error: ClientError, help: impl Fn(&ClientError) -> Vec<&'static str>) -> Failure {
@@ -175,6 +198,31 @@ fn effect(record: &DecisionRecord) -> String {
     }
 }
 
+/// Gives a copy without a site the one that another copy is about to leave, as the owner then does.
+fn fill_vacated(mut all: Vec<DecisionRecord>) -> Vec<DecisionRecord> {
+    let moves = all
+        .iter()
+        .filter(|one| one.chosen.is_some() && one.chosen != one.previous);
+    let vacated = moves.filter_map(|one| {
+        let mut sites = one.candidates.iter();
+        let left = sites.find(|it| Some(&it.target) == one.previous.as_ref())?;
+        left.rejections.is_empty().then(|| left.clone())
+    });
+    for mut left in Vec::from_iter(vacated) {
+        // The only rejection is that the other copy is still there.
+        let is_next = |one: &&mut DecisionRecord| {
+            let mut sites = one.candidates.iter();
+            one.chosen.is_none()
+                && sites.any(|it| it.target == left.target && it.rejections.len() == 1)
+        };
+        if let Some(next) = all.iter_mut().find(is_next) {
+            left.verdict = Verdict::Chosen;
+            (next.chosen, next.candidates) = (Some(left.target.clone()), vec![left.clone()]);
+        }
+    }
+    all
+}
+
 /// The decision for each site of the application.
 async fn plan(session: &Session, app: &Value) -> Result<Vec<DecisionRecord>, ClientError> {
     let mut planned = manifest(app);
@@ -184,7 +232,7 @@ async fn plan(session: &Session, app: &Value) -> Result<Vec<DecisionRecord>, Cli
     let Plan {
         decisions, slots, ..
     } = session.client.whole_plan(&[planned]).await?;
-    Ok(Some(slots.concat())
+    Ok(Some(fill_vacated(slots.concat()))
         .filter(|all| !all.is_empty())
         .unwrap_or(decisions))
 }
@@ -215,6 +263,7 @@ impl Common {
         check: impl Fn(&Value, &DecisionRecord) -> Outcome,
     ) -> Outcome<Written> {
         session.client.check_namespace(&target.namespace)?;
+        await_manifests(session, target).await?;
         let (mut attempt, mut planned) = (0, None);
         loop {
             attempt += 1;

@@ -48,6 +48,29 @@ async fn tell_of_others(session: &Session, target: &Target) {
     }
 }
 
+/// Warns of pods that the policy does not move, because no manifest has created them.
+async fn tell_of_bare_pods(session: &Session, target: &Target) {
+    let path = format!("/api/v1/namespaces/{}/pods", target.namespace);
+    let all = session.client.list(&path, false).await.map(|it| it.items);
+    let bare = all
+        .iter()
+        .flatten()
+        .map(|pod| &pod["metadata"])
+        .filter(|it| {
+            it["ownerReferences"].is_null() && it["labels"]["krake.dev/app-uid"].is_null()
+        });
+    let bare = bare.filter_map(|it| {
+        let site = it["labels"]["krake.dev/site"].as_str()?;
+        Some(format!("{} at {site}", it["name"].as_str()?))
+    });
+    let bare = Vec::from_iter(bare.take(5)).join(", ");
+    if !bare.is_empty() {
+        session.ui.note(&format!(
+            "warning: pods that no manifest has created do not move, such as {bare}"
+        ));
+    }
+}
+
 /// Runs the command.
 ///
 /// # Errors
@@ -81,6 +104,9 @@ pub async fn run(session: &Session, arguments: &SetArgs) -> Outcome {
             && manifests(&written.app).is_empty()
         {
             text.push("  it applies to all that you install there".to_owned());
+        }
+        if written.effects.iter().any(|it| it.starts_with("it moves")) {
+            tell_of_bare_pods(session, &target).await;
         }
         for effect in written.effects {
             match common.output.is_table() && !effect.starts_with("warning: ") {

@@ -62,6 +62,10 @@ pub fn summary(object: &Value) -> String {
         .of(object)
         .filter(|wishes| phase == "Running" && wishes["status"] == "False");
     let wishes = wishes.map_or("", |wishes| text(wishes, "/message"));
+    let standby = ConditionType::StandbyCurrent
+        .of(object)
+        .filter(|standby| phase == "Running" && standby["status"] == "False");
+    let standby = standby.map_or("", |standby| text(standby, "/message"));
     let loss = ConditionType::StartedWithoutData
         .of(object)
         .map_or("", |_| "started without its data");
@@ -89,6 +93,7 @@ pub fn summary(object: &Value) -> String {
         address,
         message,
         wishes,
+        standby,
         &transfer,
         slow,
         text(object, "/status/leaving"),

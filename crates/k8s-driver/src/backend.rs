@@ -233,6 +233,9 @@ struct Inner {
     going: Mutex<BTreeMap<String, Instant>>,
     /// Since when each of the driver's namespaces has been without an application.
     empty_since: Mutex<BTreeMap<String, Instant>>,
+    /// The namespaces that the site has created, with those of the federation. Pods that other pods
+    /// have created may still run there when all applications have left.
+    created: Mutex<BTreeMap<String, String>>,
     /// The cluster's identity, if the driver may read it. Set once the ledgers have been read.
     loaded: OnceCell<Option<String>>,
     capacity: std::sync::OnceLock<Arc<Capacity>>,

@@ -242,9 +242,16 @@ fn a_pod_that_another_pod_has_created_is_listed_also_after_a_move() {
     };
     has_pods(2);
 
-    succeeded(&ctl(&net, "move objects --to paris --wait"));
+    let set = ctl(&net, "set --require country=FR --wait");
+    succeeded(&set);
+    let warned = String::from_utf8(set.stderr).unwrap();
+    assert!(warned.contains("such as notebook at stockholm"), "{warned}");
     runs_only_at(&net, "objects", "paris");
     has_pods(2);
+    wait_for("doctor names it", SOON, || {
+        let said = String::from_utf8(ctl(&net, "doctor").stdout).unwrap();
+        said.contains("default has left stockholm").then_some(())
+    });
     node(&net).delete(&["pods", "notebook"]);
     wait_for("it is gone at its site", SOON, || {
         let at_site = ["pods", "notebook", "-n", "krake-default"];

@@ -92,7 +92,8 @@ impl Inner {
     ) -> Result<Option<Account>, BackendError> {
         let place = pod.namespace.as_deref().unwrap_or_default();
         let Some(apps) = owners.apps.get(place) else {
-            return Ok(None);
+            let host = self.created.lock().get(place).map(|of| app_of(of));
+            return Ok(host.map(|host| Account::Of(host, None)));
         };
         let uid = match owners.by_name(place, pod).or_else(|| labelled(pod)) {
             None => self.root_of(pod).await?.map(|(uid, _)| uid),
@@ -112,7 +113,7 @@ impl Inner {
             .map(|host| Account::Of(host, None)))
     }
 
-    /// Meters the pods that a namespace had before its first application, as an adopted one has.
+    /// Meters the pods that a namespace has before its first application, or after its last one.
     pub(super) async fn meter_pods_of(&self, place: &str) {
         let listed = async {
             let api = self.core("Pod", Some(place)).await?;
@@ -156,7 +157,8 @@ impl Inner {
                 found.extend(account.map(|account| (*id, account)));
             }
         }
-        let (mut apps, mut namespaces) = (BTreeSet::new(), BTreeSet::new());
+        let mut apps = BTreeSet::new();
+        let mut namespaces = BTreeSet::from_iter(self.created.lock().values().cloned());
         self.each_ledger(|ledger| {
             apps.insert(ledger.uid);
             if !namespaces.contains(&ledger.app.namespace) {

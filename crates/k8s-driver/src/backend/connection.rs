@@ -100,6 +100,7 @@ impl Inner {
             namespaces: parking_lot::Mutex::default(),
             places: parking_lot::Mutex::default(),
             empty_since: parking_lot::Mutex::default(),
+            created: parking_lot::Mutex::default(),
             loaded: tokio::sync::OnceCell::new(),
             capacity: std::sync::OnceLock::new(),
             promised: parking_lot::Mutex::default(),

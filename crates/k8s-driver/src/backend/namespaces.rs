@@ -1,5 +1,6 @@
 //! Creates the site's namespaces for applications, and removes them when they are empty.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use krake_driver::{BackendError, Code};
@@ -218,12 +219,20 @@ impl Inner {
     pub(super) async fn remove_empty_namespaces(&self) -> Result<(), BackendError> {
         // Reads them again if that was long ago.
         self.cluster.kinds().await?;
+        let all = self.own_namespaces().await?;
+        let created = all
+            .iter()
+            .filter(|one| self.is_own(Some(one.labels())) && adopted(one).is_none());
+        let created =
+            created.filter_map(|one| Some((one.name_any(), created_for(one)?.to_owned())));
+        let created = BTreeMap::from_iter(created);
+        *self.created.lock() = created;
         if self.cluster.misses_kinds() {
             // Kubernetes finishes no removal while an extension API is down. Until then, the
             // namespace would take no application.
             return Ok(());
         }
-        for namespace in self.own_namespaces().await? {
+        for namespace in all {
             let Some(name) = namespace.metadata.name.clone() else {
                 continue;
             };
@@ -253,6 +262,7 @@ impl Inner {
                     name,
                     belonging, "a namespace without applications is kept for its content"
                 );
+                self.meter_pods_of(&name).await;
                 let later = Instant::now() + KEPT_PAUSE;
                 self.empty_since.lock().insert(name, later);
                 continue;

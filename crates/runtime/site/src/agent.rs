@@ -19,7 +19,7 @@ mod storage;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -294,6 +294,7 @@ impl Agent {
                 "correct it at the backend, or under [[backends]] in the configuration of {site}"
             );
             findings.extend(self.copies.findings(backend).await);
+            findings.extend(self.of_left_pods(backend).await);
             let problems = driver.problems().await.into_iter();
             findings.extend(problems.map(|why| (format!("{site}/{name}: {why}"), help.clone())));
         }
@@ -307,5 +308,34 @@ impl Agent {
             ));
         }
         findings
+    }
+
+    /// The findings about pods that other pods have created, in namespaces that have left the site.
+    async fn of_left_pods(&self, backend: &SiteBackend) -> Vec<(String, String)> {
+        let pods = backend
+            .driver
+            .pod_times()
+            .await
+            .ok()
+            .flatten()
+            .into_iter()
+            .flatten();
+        let unowned = pods.filter(|pod| pod.uid.is_none() && pod.to.is_none());
+        let mut left = BTreeSet::from_iter(unowned.map(|pod| pod.app.namespace));
+        for app in self.context.ledger.apps() {
+            left.remove(&app.namespace);
+        }
+        let site = &self.context.federation.site;
+        let finding = |namespace: String| {
+            (
+                format!(
+                    "the namespace {namespace} has left {site}, but pods that no manifest has created still run there"
+                ),
+                format!(
+                    "`krakectl get pods -n {namespace}` lists them; its users delete them with kubectl"
+                ),
+            )
+        };
+        left.into_iter().map(finding).collect()
     }
 }

@@ -478,12 +478,12 @@ async fn compose(
     let (own, published) = (config.clone(), api.published.clone());
     let publishing = own_record::publish(federation.clone(), own, agent.clone(), published, level);
     tasks.spawn("own_record", publishing);
+    let steering = Arc::clone(&reporter).steer(config.watts, Arc::clone(data));
     agent.start();
     owner.start(reflect::start(federation.catalog.clone(), owner_reports));
     start_upkeep(&parts, config);
     // Before the first report, which waits for their answers.
     let sources = Arc::new(Sources::start(Arc::clone(&reporter), config));
-    let steering = Arc::clone(&reporter).steer(config.watts, Arc::clone(data));
     tasks.spawn("power", steering);
     tasks.spawn("reporter", reporter.run());
     Ok(Node {

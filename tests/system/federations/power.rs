@@ -106,6 +106,21 @@ fn a_job_that_is_wider_than_the_limit_runs_as_many_pods_as_fit() {
     steer(&net, "dresden", "limit", 90.0);
     until("four pods run", || running(&runs, "dresden").len() == 4);
     assert_eq!(runs.all().len(), 4);
+
+    steer(&net, "dresden", "limit", 110.0);
+    until("five pods run", || running(&runs, "dresden").len() == 5);
+    net.run(&["chaos", "kill", "dresden", "--node-only"]);
+    net.run(&["chaos", "restart", "dresden"]);
+    let small = job("lab", "small", 100, Duration::from_secs(1));
+    until("the node takes a Job", || {
+        node(&net).apply(&small).status.success()
+    });
+    runs.until(1, SOON, |run| run.name == "small" && run.end.is_some());
+    assert_eq!(
+        running(&runs, "dresden").len(),
+        5,
+        "a restart widens no Job"
+    );
 }
 
 #[test]
@@ -239,4 +254,20 @@ fn beside_services_the_limit_admits_and_stops_jobs() {
     succeeded(&node(&net).apply(&timed));
     all_run(5);
     assert_eq!(at_home(), 3);
+}
+
+#[test]
+fn doctor_names_a_job_that_a_site_without_a_quorum_cannot_stop() {
+    let net = Testnet::small(&["--sites", "3"]);
+    let runs = Runs::record(&net);
+    submit(&net, "a", 1, LONG);
+    until("it runs", || running(&runs, "stockholm").len() == 1);
+    net.run(&["chaos", "partition", "stockholm:dresden,paris"]);
+    net.run(&["chaos", "metric", "stockholm", "power_limit=1"]);
+    until("doctor names it", || {
+        let said = ctl(&net, "--context stockholm doctor").stdout;
+        String::from_utf8(said).unwrap().contains("the Job lab/a-0")
+    });
+    net.run(&["chaos", "heal"]);
+    until("it stops", || running(&runs, "stockholm").is_empty());
 }

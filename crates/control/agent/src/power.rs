@@ -23,6 +23,19 @@ impl Schedule {
         let step = self.future.iter().rfind(|(from, _)| *from <= time);
         step.map_or(self.present, |(_, value)| *value).max(0.0)
     }
+
+    /// The lowest value from now until an end. Without an end, it is the present one.
+    pub fn lowest(&self, now: Timestamp, until: Option<Timestamp>) -> f64 {
+        let values = self.times(now, until).map(|time| self.at(time));
+        values.fold(f64::INFINITY, f64::min)
+    }
+
+    /// The present, and the steps between it and an end.
+    fn times(&self, now: Timestamp, until: Option<Timestamp>) -> impl Iterator<Item = Timestamp> {
+        let later = self.future.iter().map(|(from, _)| *from);
+        let later = later.filter(move |from| now < *from && Some(*from) < until);
+        [now].into_iter().chain(later)
+    }
 }
 
 /// What an application draws.
@@ -36,9 +49,7 @@ pub struct Draw {
 
 /// Why new work may not start beside the others.
 pub fn objection(limit: &Schedule, others: &[Draw], new: Draw, now: Timestamp) -> Option<String> {
-    let later = limit.future.iter().map(|(from, _)| *from);
-    let later = later.filter(|from| now < *from && Some(*from) < new.until);
-    let mut times = [now].into_iter().chain(later).filter(|_| new.watts > 0.0);
+    let mut times = limit.times(now, new.until).filter(|_| new.watts > 0.0);
     times.find_map(|time| {
         // A Job that is overdue may end at any time, or never.
         let draws = |one: &&Draw| one.until.is_none_or(|until| time < until || until <= now);
@@ -125,6 +136,8 @@ mod tests {
             present: 100.0,
             future: vec![(at(60), 40.0), (at(120), 100.0)],
         };
+        let lowest = [None, Some(at(60)), Some(at(200))].map(|end| limit.lowest(at(0), end));
+        assert_eq!(lowest, [100.0, 100.0, 40.0]);
         let draw = |watts, until: Option<i64>| Draw {
             watts,
             until: until.map(at),

@@ -1,6 +1,6 @@
 //! What the site's applications draw, against the limit and the demand of its operator.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,6 +23,9 @@ use super::outbox::Outbox;
 
 /// For how many milliseconds the site remembers what an application drew when it had to leave.
 const REMEMBERED_MS: i64 = 24 * 3_600_000;
+
+/// For how many milliseconds the pods that a Job was granted count, even if they do not exist.
+const GRANTED_MS: i64 = 15_000;
 
 /// The watts of an application's manifests, those of its pods, and when they were measured.
 type Excess = (f64, f64, Timestamp);
@@ -52,8 +55,10 @@ part! {
             /// The applications that were asked to leave. One whose pods draw more than its
             /// manifests say would otherwise return, and be asked again.
             excesses: Mutex<BTreeMap<AppUid, Excess>>,
-            /// The Jobs that run fewer pods because of the limit.
-            narrowed: Mutex<BTreeSet<AppUid>>,
+            /// The Jobs that run fewer pods because of the limit, with their last grant of watts.
+            narrowed: Mutex<BTreeMap<AppUid, (f64, Timestamp)>>,
+            /// Held while a Job gets its width, so that two Jobs do not get the same watts.
+            granting: Mutex<()>,
         }
     }
 }
@@ -85,6 +90,11 @@ impl Levers {
 }
 
 impl Power {
+    /// Takes the values of an earlier process, before any copy is applied.
+    pub fn restore(&self, levers: Levers) {
+        *self.levers.lock() = levers;
+    }
+
     /// Takes the present values. Returns whether they have changed.
     pub async fn steer(&self, levers: Levers) -> bool {
         let before = self.levers.lock().clone();
@@ -183,7 +193,7 @@ impl Power {
         all
     }
 
-    /// The same with the promises. A promise and its pods count once.
+    /// The same with the promises and the grants. A promise and its pods count once.
     fn draws(&self) -> Draws {
         let (levers, mut all) = (self.levers.lock().clone(), self.drawn());
         for backend in &self.context.backends {
@@ -192,6 +202,12 @@ impl Power {
                 let promised = levers.draw_of(&workload, &needs);
                 let known = all.entry(Some(workload.uid)).or_insert(promised);
                 known.watts = known.watts.max(promised.watts);
+            }
+        }
+        for (uid, (watts, at)) in self.narrowed.lock().iter() {
+            if now() < at.plus_millis(GRANTED_MS) {
+                let known = all.entry(Some(*uid)).or_default();
+                known.watts = known.watts.max(*watts);
             }
         }
         all
@@ -271,26 +287,40 @@ impl Power {
 
     /// The pods that the limit leaves a Job which was admitted with fewer than it has.
     pub(super) fn width_of(&self, uid: AppUid, manifests: &[Value]) -> Option<u64> {
-        let (limit, needs) = (self.limit()?, needs_of(manifests).ok()?);
+        let (levers, needs) = (self.levers.lock().clone(), needs_of(manifests).ok()?);
         (runs_once(&needs) && needs.resources.pods > 1).then_some(())?;
-        let whole = self.levers.lock().watts_of(manifests, None);
+        let end = end_of(now(), known_duration(manifests));
+        let limit = levers.limit.as_ref()?.lowest(now(), end);
+        let (whole, _turn) = (levers.watts_of(manifests, None), self.granting.lock());
         let mut others = self.draws();
         others.remove(&Some(uid));
-        let left = limit - others.values().map(|one| one.watts).sum::<f64>();
+        let left = match self.is_measured() {
+            true => (limit - others.values().map(|one| one.watts).sum::<f64>()).max(0.0),
+            false => 0.0,
+        };
         let mut narrowed = self.narrowed.lock();
-        narrowed.extend((whole > left.max(0.0) + 0.5).then_some(uid));
-        let pods = (left.max(0.0) / whole * needs.resources.pods as f64) as u64;
+        (whole > left + 0.5 || narrowed.contains_key(&uid)).then_some(())?;
+        let each = whole / needs.resources.pods as f64;
+        let pods = ((left / each) as u64).min(needs.resources.pods);
+        let grant = (pods.max(1) as f64 * each, now());
+        let known = narrowed.entry(uid).or_insert(grant);
+        if grant.0 > known.0 {
+            *known = grant;
+        }
         let width = needs.width_within(&Resources { pods, ..UNLIMITED });
-        width
-            .filter(|_| narrowed.contains(&uid))
-            .map(|width| width.max(1))
+        width.map(|width| width.max(1))
+    }
+
+    /// Whether the pods of a backend have been read since the start.
+    fn is_measured(&self) -> bool {
+        !self.drawn.lock().is_empty()
     }
 
     /// Lets the narrowed Jobs take what the limit leaves now.
     pub(super) fn widen(&self) {
         let (ledger, mut narrowed) = (&self.context.ledger, self.narrowed.lock());
-        narrowed.retain(|uid| ledger.app_of(uid).is_some());
-        let apps = Vec::from_iter(narrowed.iter().filter_map(|uid| ledger.app_of(uid)));
+        narrowed.retain(|uid, _| ledger.app_of(uid).is_some());
+        let apps = Vec::from_iter(narrowed.keys().filter_map(|uid| ledger.app_of(uid)));
         self.context.queue.extend(apps);
     }
 
@@ -300,9 +330,12 @@ impl Power {
         let Some(limit) = &levers.limit else {
             return true;
         };
+        if !self.is_measured() {
+            return false;
+        }
         let manifests = std::slice::from_ref(job);
         let mut needs = needs_of(manifests).unwrap_or_default();
-        if self.narrowed.lock().contains(&uid) {
+        if self.narrowed.lock().contains_key(&uid) {
             needs.take_turns(|_| false);
         }
         let new = Draw {

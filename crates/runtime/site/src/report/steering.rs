@@ -12,10 +12,24 @@ use crate::agent::Levers;
 
 impl Reporter {
     /// Runs until the process ends. While the limit's metric has no value, the last schedule counts,
-    /// also that of an earlier process.
-    pub async fn steer(self: Arc<Self>, watts: Watts, data: Arc<DataDir>) {
+    /// also that of an earlier process. The agent has that one as soon as this function returns.
+    pub fn steer(self: Arc<Self>, watts: Watts, data: Arc<DataDir>) -> impl Future<Output = ()> {
         let noted = data.power_limit();
-        let mut noted = noted.map(|(present, future)| Schedule { present, future });
+        let noted = noted.map(|(present, future)| Schedule { present, future });
+        self.agent.power.restore(Levers {
+            watts,
+            limit: noted.clone().filter(|_| self.power.limit.is_some()),
+            wanted: None,
+        });
+        self.follow_levers(watts, data, noted)
+    }
+
+    async fn follow_levers(
+        self: Arc<Self>,
+        watts: Watts,
+        data: Arc<DataDir>,
+        mut noted: Option<Schedule>,
+    ) {
         loop {
             let (present, mut futures) = {
                 let values = self.values.lock();

@@ -1,6 +1,6 @@
 //! Keeps the site within its power limit: refuses new work, stops Jobs, and asks applications to move.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,8 +33,8 @@ const NAMED_MAX: usize = 10;
 /// What the last checks have done and found.
 #[derive(Default)]
 pub(super) struct Shed {
-    /// When applications were asked, since the site was last within its limit.
-    asked: BTreeMap<AppUid, Instant>,
+    /// When applications were asked first and last, since the site was within its limit.
+    asked: BTreeMap<AppUid, (Instant, Instant)>,
     retried: Option<Instant>,
     /// The limit, and what stays although it is above that, with its watts.
     rest: Option<(f64, Vec<(String, f64)>)>,
@@ -140,7 +140,7 @@ impl Capacity {
                 uid: *uid,
                 namespace: one.workload.app.namespace.clone(),
                 watts: draws.get(&Some(*uid))?.watts,
-                way: self.way_of(one, asked.get(uid).map(Instant::elapsed))?,
+                way: self.way_of(one, asked.get(uid).map(|(_, last)| last.elapsed()))?,
             })
         });
         let tenants = Vec::from_iter(tenants);
@@ -150,7 +150,8 @@ impl Capacity {
             let Some(assigned) = self.context.ledger.head(&one.uid) else {
                 continue;
             };
-            asked.insert(one.uid, Instant::now());
+            let now = Instant::now();
+            asked.entry(one.uid).or_insert((now, now)).1 = now;
             self.power
                 .note_leaver(&residents[&one.uid].workload, one.watts);
             calls.push(match one.way {
@@ -161,9 +162,18 @@ impl Capacity {
         let staying = tenants
             .iter()
             .filter(|one| gone.iter().all(|gone| gone.uid != one.uid));
-        let rest = staying
-            .clone()
-            .map(|one| (name_of(&residents[&one.uid].workload.app), one.watts));
+        // Only its owner can stop a Job, and the site may be cut off from that.
+        let unstopped = asked.iter().filter_map(|(uid, (first, _))| {
+            let way = self.way_of(residents.get(uid)?, None)?;
+            (matches!(way, Way::Stops(..)) && first.elapsed() >= RETRY).then_some(*uid)
+        });
+        let rest = BTreeSet::from_iter(staying.clone().map(|one| one.uid).chain(unstopped));
+        let rest = rest.iter().map(|uid| {
+            (
+                name_of(&residents[uid].workload.app),
+                draws[&Some(*uid)].watts,
+            )
+        });
         let mut rest =
             Vec::from_iter(rest.chain([("pods without an application".to_owned(), unowned)]));
         rest.retain(|(_, watts)| *watts > 0.0);

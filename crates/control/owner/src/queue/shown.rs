@@ -82,9 +82,10 @@ impl Waiter {
                 Kind::Reserved,
                 format!("{site} reserves freed capacity for it"),
             ),
-            Prospect::Never | Prospect::Blocked => {
-                (Kind::Blocked, "services use that capacity".to_owned())
-            }
+            Prospect::Never | Prospect::Blocked => (
+                Kind::Blocked,
+                "services use that capacity, or a power limit withholds it".to_owned(),
+            ),
             Prospect::Later | Prospect::Preempt => {
                 (Kind::Queued, format!("{ahead} ahead of it at {site}"))
             }

@@ -265,7 +265,7 @@ fn doctor_names_a_job_that_a_site_without_a_quorum_cannot_stop() {
     net.run(&["chaos", "partition", "stockholm:dresden,paris"]);
     net.run(&["chaos", "metric", "stockholm", "power_limit=1"]);
     until("doctor names it", || {
-        let said = ctl(&net, "--context stockholm doctor").stdout;
+        let said = at_socket(net.site("stockholm"), "doctor").stdout;
         String::from_utf8(said).unwrap().contains("the Job lab/a-0")
     });
     net.run(&["chaos", "heal"]);

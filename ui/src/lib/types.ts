@@ -51,7 +51,7 @@ export interface App {
   unreadySince: Timestamp | null;
   /** Changes whenever its details do. */
   version: string;
-  /** The wishes that are not met. */
+  /** The preferences that are not met. */
   wishes: string;
 }
 
@@ -128,9 +128,9 @@ export interface Candidate {
   /** Age of the site's report at the decision, in milliseconds. */
   reportAgeMs: number;
   /**
-   * What it takes the application to get room at this site although it is full, in points of its
-   * score: the losses of others that leave for it. `None` if the site is not full, or if nothing
-   * leaves it.
+   * What it takes the application to get capacity at this site although it is full, in points of
+   * its score: the losses of others that leave for it. `None` if the site is not full, or if
+   * nothing leaves it.
    */
   roomPrice?: number;
   /** The weighted mean of the terms, plus stickiness and demand. `None` if filtered. */
@@ -145,7 +145,10 @@ export interface Candidate {
   verdict: Verdict;
   /** Values of the site that are far older than the intervals of their sources. */
   warnings?: string[];
-  /** The wishes that the application would break at this site. Sites with fewer come first. */
+  /**
+   * The preferences that the application would violate at this site. Sites with fewer come
+   * first.
+   */
   wishes?: string[];
 }
 
@@ -883,7 +886,7 @@ export interface Traffic {
 export interface TrafficError {
   /** When that was. */
   at: Timestamp;
-  /** The cause, for programs. */
+  /** The cause, for clients. */
   cause: string;
   /** The name of the gateway. */
   gateway: string;

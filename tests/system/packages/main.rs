@@ -61,7 +61,7 @@ fn every_file_has_a_checksum() {
 }
 
 #[test]
-fn the_archive_has_all_three_programs() {
+fn the_archive_has_all_three_binaries_and_starts_the_demo_without_rust() {
     let scratch = tempfile::tempdir().unwrap();
     let mut tar = Command::new("tar");
     tar.args(["--strip-components=1", "-xf"])
@@ -71,6 +71,17 @@ fn the_archive_has_all_three_programs() {
         let version = stdout(Command::new(scratch.path().join(name)).arg("--version"));
         assert_eq!(version, format!("{name} {VERSION}\n"));
     }
+    let testnet = |arguments: &[&str]| {
+        let mut testnet = Command::new(scratch.path().join("krake-testnet"));
+        let testnet = testnet.env_clear().env("HOME", scratch.path());
+        let testnet = testnet.env("PATH", scratch.path().join("nothing"));
+        let output = testnet.current_dir(&scratch).args(arguments).output();
+        output.unwrap()
+    };
+    let up = testnet(&["up", "--demo", "--detach"]);
+    testnet(&["down", "--purge"]);
+    let said = krake_tests::succeeded(&up);
+    assert!(said.contains("The app shop runs at stockholm"), "{said}");
 }
 
 #[test]

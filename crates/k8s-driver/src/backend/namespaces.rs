@@ -219,6 +219,11 @@ impl Inner {
     pub(super) async fn remove_empty_namespaces(&self) -> Result<(), BackendError> {
         // Reads them again if that was long ago.
         self.cluster.kinds().await?;
+        if self.cluster.misses_kinds() {
+            // Kubernetes finishes no removal while an extension API is down. Until then, the
+            // namespace would take no application.
+            return Ok(());
+        }
         let all = self.own_namespaces().await?;
         let created = all
             .iter()
@@ -227,11 +232,6 @@ impl Inner {
             created.filter_map(|one| Some((one.name_any(), created_for(one)?.to_owned())));
         let created = BTreeMap::from_iter(created);
         *self.created.lock() = created;
-        if self.cluster.misses_kinds() {
-            // Kubernetes finishes no removal while an extension API is down. Until then, the
-            // namespace would take no application.
-            return Ok(());
-        }
         for namespace in all {
             let Some(name) = namespace.metadata.name.clone() else {
                 continue;

@@ -20,7 +20,7 @@ use crate::ledger::{EXCLUSIVE_LABEL, Ledger, ObjectRef, UID_LABEL};
 const NUMBER: &str = "KRAKE_EPOCH";
 /// The annotation of a stopped object: its number of pods before, or a word if it had none.
 pub(crate) const STOPPED: &str = "krake.dev/stopped";
-/// The label of a Job that is suspended until a better hour.
+/// The label of a Job that is suspended until the node starts it.
 pub(crate) const WAITING: &str = "krake.dev/waiting";
 /// The field of a `StatefulSet` that says when its claims are deleted.
 const RETENTION: &str = "persistentVolumeClaimRetentionPolicy";
@@ -93,7 +93,7 @@ fn is_over(object: &Value) -> bool {
         || !object["metadata"]["deletionTimestamp"].is_null()
 }
 
-/// Whether a Job is suspended until a better hour. A lease neither stops nor starts it.
+/// Whether a Job is suspended until the node starts it. A lease neither stops nor starts it.
 pub(crate) fn is_waiting(job: &Value) -> bool {
     let metadata = &job["metadata"];
     job["spec"]["suspend"] == true

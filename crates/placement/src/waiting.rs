@@ -41,6 +41,7 @@ impl Waiting<'_> {
             late: false,
             saves: Vec::new(),
             guessed: false,
+            held: false,
         }
     }
 

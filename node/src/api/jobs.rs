@@ -13,6 +13,7 @@ use krake_plain::batch::Placed;
 use krake_plain::batch::child::{self, Inheritance, Shared};
 use krake_plain::batch::dispatch::{Child, Job};
 use krake_workload::jobs::Progress;
+use krake_workload::list;
 use krake_workload::shipped::origin;
 use serde_json::Value;
 
@@ -126,6 +127,20 @@ pub(super) fn explain(parts: &ApiParts, app: &AppKey) -> Option<(JobWhy, Option<
         manifests.any(|one| origin(one).is_some_and(|(uid, _)| uid == own.uid))
     };
     let site = jobs::site(&entry).map(str::to_owned);
+    // The status lists only the first of the Jobs that wait.
+    let listed = list(&application["status"], "jobs");
+    let is_held = own.progress == Progress::Waiting
+        && match listed
+            .iter()
+            .find(|one| one["name"] == job["metadata"]["name"])
+        {
+            Some(one) => one["held"] == true,
+            None => {
+                let mut conditions = list(&job["status"], "conditions").iter();
+                listed.iter().any(|one| one["held"] == true)
+                    && conditions.any(|one| one["type"] == "Suspended" && one["status"] == "True")
+            }
+        };
     let (waits, more) = match &placed {
         _ if own.is_over => (None, None),
         Some(Placed::Alone) if site.is_some() => (None, Some(app.clone())),
@@ -136,6 +151,10 @@ pub(super) fn explain(parts: &ApiParts, app: &AppKey) -> Option<(JobWhy, Option<
         Some(Placed::Alone | Placed::Undecided) => (None, None),
         Some(Placed::Stays(..)) if !is_sent() => {
             let why = "until its namespace has a site, and enough is left of its quota and its limit of objects";
+            (Some(why.to_owned()), None)
+        }
+        Some(Placed::Stays(..)) | None if is_held => {
+            let why = "until the power limit of its namespace's site allows it";
             (Some(why.to_owned()), None)
         }
         // The status of the namespace's Application may be about another Job.

@@ -75,6 +75,7 @@ pub fn workload(name: &str, components: Vec<Value>) -> Workload {
         pause_token: None,
         is_copied: false,
         holds_jobs: false,
+        held_jobs: [].into(),
         holds_runs: false,
         is_sealed: false,
         earlier_uses: Vec::new(),

@@ -71,6 +71,7 @@ impl Site {
             pause_token: None,
             is_copied: false,
             holds_jobs: false,
+            held_jobs: [].into(),
             holds_runs: false,
             is_sealed: false,
             earlier_uses: Vec::new(),

@@ -25,6 +25,18 @@ fn service(name: &str, migration: &Value) -> Value {
         "spec": {"source": {"manifests": [web]}, "migration": migration}})
 }
 
+/// Applies a version of these pods as plain objects of `lab`, with a Service and some Jobs.
+fn apply_web(net: &Testnet, version: u32, jobs: &[Value]) {
+    let mut web = service("web", &json!({}))["spec"]["source"]["manifests"][0].take();
+    web["metadata"]["namespace"] = "lab".into();
+    web["spec"]["template"]["spec"]["containers"][0]["image"] = format!("web:{version}").into();
+    let name = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web", "namespace": "lab"},
+        "spec": {"selector": {"work": "web"}, "ports": [{"port": 80}]}});
+    for object in [&name, &web].into_iter().chain(jobs) {
+        succeeded(&node(net).apply(object));
+    }
+}
+
 fn submit(net: &Testnet, name: &str, count: usize, time: Duration) {
     let jobs = (0..count).map(|at| {
         let mut job = job("lab", &format!("{name}-{at}"), CPU_MILLIS, time);
@@ -230,10 +242,6 @@ fn an_application_that_only_one_site_can_run_saves_and_loses_nothing() {
 fn beside_services_the_limit_admits_and_stops_jobs() {
     let net = Testnet::small(&["--sites", "3", "--gateways"]);
     let runs = Runs::record(&net);
-    let mut web = service("web", &json!({}))["spec"]["source"]["manifests"][0].take();
-    web["metadata"]["namespace"] = "lab".into();
-    let name = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web", "namespace": "lab"},
-        "spec": {"selector": {"work": "web"}, "ports": [{"port": 80}]}});
     let mut timed = job("lab", "timed", CPU_MILLIS, LONG);
     timed["metadata"]["annotations"]["krake.dev/duration"] = "1h".into();
     let at_home = || running(&runs, "stockholm").len();
@@ -242,8 +250,7 @@ fn beside_services_the_limit_admits_and_stops_jobs() {
             runs.all().iter().filter(|run| run.end.is_none()).count() == count
         });
     };
-    succeeded(&node(&net).apply(&name));
-    succeeded(&node(&net).apply(&web));
+    apply_web(&net, 1, &[]);
     all_run(2);
     submit(&net, "a", 2, LONG);
     all_run(4);
@@ -254,6 +261,144 @@ fn beside_services_the_limit_admits_and_stops_jobs() {
     succeeded(&node(&net).apply(&timed));
     all_run(5);
     assert_eq!(at_home(), 3);
+}
+
+/// The names of the Jobs of `lab` that have a pod, once for each pod.
+fn jobs_with_pods(runs: &Runs) -> Vec<String> {
+    let pods = runs.all().into_iter();
+    let pods = pods.filter(|run| run.namespace == "lab" && run.end.is_none());
+    let mut names = Vec::from_iter(pods.map(|run| run.name));
+    names.sort();
+    names
+}
+
+fn until_held(net: &Testnet, name: &str) {
+    until(&format!("{name} waits for the limit"), || {
+        let why = ctl(net, &format!("why job {name} -n lab")).stdout;
+        String::from_utf8(why).unwrap().contains("power limit")
+    });
+}
+
+fn restart_node(net: &Testnet) {
+    net.run(&["chaos", "kill", "dresden", "--node-only"]);
+    net.run(&["chaos", "restart", "dresden"]);
+    until("the node answers", || {
+        ctl(net, "get sites").status.success()
+    });
+}
+
+#[test]
+fn jobs_that_stay_with_their_namespace_obey_the_limit_but_a_rollout_does_not() {
+    let net = Testnet::small(&["--sites", "1"]);
+    let runs = Runs::record(&net);
+    let only_run = |names: &[&str]| {
+        until(&format!("only {names:?} run"), || {
+            jobs_with_pods(&runs) == names
+        });
+    };
+    steer(&net, "dresden", "limit", 90.0);
+    apply_web(&net, 1, &[]);
+    submit(&net, "a", 3, LONG);
+    only_run(&["a-0", "a-1"]);
+    until_held(&net, "a-2");
+    let status = &node(&net)
+        .get(&["-n", "lab", "applications", "objects"])
+        .unwrap()["status"];
+    assert_ne!(status["phase"], "Degraded", "{status}");
+    restart_node(&net);
+
+    steer(&net, "dresden", "limit", 50.0);
+    only_run(&[]);
+    let mut hook = job("lab", "hook", CPU_MILLIS, Duration::from_secs(2));
+    hook["metadata"]["annotations"]["helm.sh/hook"] = "pre-upgrade".into();
+    succeeded(&node(&net).apply(&hook));
+    runs.until(1, SOON, |run| run.name == "hook" && run.has_succeeded);
+    let migration = job("lab", "migration", CPU_MILLIS, Duration::from_secs(2));
+    apply_web(&net, 2, &[migration]);
+    runs.until(1, SOON, |run| run.name == "migration" && run.has_succeeded);
+    let started = || {
+        runs.all()
+            .iter()
+            .filter(|run| run.name.starts_with("a-"))
+            .count()
+    };
+    assert_eq!(started(), 2, "nothing has started beyond the limit");
+
+    steer(&net, "dresden", "limit", 110.0);
+    only_run(&["a-0", "a-1", "a-2"]);
+    assert_eq!(started(), 5);
+}
+
+#[test]
+fn wide_jobs_beside_a_service_take_turns_within_the_limit() {
+    let net = Testnet::small(&["--sites", "1"]);
+    let runs = Runs::record(&net);
+    steer(&net, "dresden", "limit", 90.0);
+    apply_web(&net, 1, &[]);
+    for name in ["one", "other"] {
+        let mut wide = job("lab", name, CPU_MILLIS, Duration::from_secs(2));
+        (wide["spec"]["parallelism"], wide["spec"]["completions"]) = (4.into(), 4.into());
+        succeeded(&node(&net).apply(&wide));
+    }
+    let all = runs.until(8, SOON, |run| run.namespace == "lab" && run.has_succeeded);
+    // The watch may show the start of a pod just before the end of the one that it follows.
+    let beside = |run: &Run| {
+        let middle = run.start + Duration::from_secs(1);
+        let has_pod = |one: &&Run| one.start <= middle && Some(middle) < one.end;
+        all.iter().filter(has_pod).count()
+    };
+    assert_eq!(all.iter().map(beside).max(), Some(2));
+}
+
+#[test]
+fn a_wide_job_that_was_stopped_starts_again_with_fewer_pods() {
+    let net = Testnet::small(&["--sites", "1"]);
+    let runs = Runs::record(&net);
+    let mut wide = job("lab", "wide", CPU_MILLIS, LONG);
+    wide["metadata"]["annotations"][PREEMPTIBLE] = "true".into();
+    (wide["spec"]["parallelism"], wide["spec"]["completions"]) = (3.into(), 3.into());
+    apply_web(&net, 1, &[wide]);
+    until("three pods run", || jobs_with_pods(&runs).len() == 3);
+    steer(&net, "dresden", "limit", 70.0);
+    runs.until(4, SOON, |run| run.name == "wide");
+    until("one pod runs", || jobs_with_pods(&runs).len() == 1);
+    steer(&net, "dresden", "limit", 90.0);
+    until("two pods run", || jobs_with_pods(&runs).len() == 2);
+    assert_eq!(runs.until(5, SOON, |run| run.name == "wide").len(), 5);
+}
+
+#[test]
+fn no_job_runs_into_a_lower_limit_also_after_a_restart_without_the_source() {
+    let scratch = tempfile::tempdir().unwrap();
+    let (file, now) = (
+        scratch.path().join("limit.json"),
+        jiff::Timestamp::now().as_second(),
+    );
+    let times = [now - 1, now + 1800, now + 3600];
+    std::fs::write(&file, json!({"v": [500, 50, 500], "t": times}).to_string()).unwrap();
+    let source = format!(
+        r#"--set=metric_sources=[{{name = "building", type = "file", path = {file:?}, interval = "1s", metrics.power_limit = {{query = "$.v", time = "$.t"}}}}]"#
+    );
+    let net = Testnet::small(&["--sites=1", &source, "--set=metrics={carbon = 100.0}"]);
+    let runs = Runs::record(&net);
+    apply_web(&net, 1, &[]);
+    until("the node has the limit", || {
+        let shown = node(&net).get(&["sites", "dresden"]).unwrap_or_default();
+        shown["status"]["metrics"]["power.limit"] == 500.0
+    });
+    let submit = |name: &str, duration: &str| {
+        let mut job = job("lab", name, CPU_MILLIS, LONG);
+        job["metadata"]["annotations"]["krake.dev/duration"] = duration.into();
+        succeeded(&node(&net).apply(&job));
+    };
+    submit("long", "1h");
+    until_held(&net, "long");
+
+    std::fs::remove_file(&file).unwrap();
+    restart_node(&net);
+    submit("short", "10m");
+    runs.until(1, SOON, |run| run.name == "short");
+    assert_eq!(jobs_with_pods(&runs), ["short"]);
 }
 
 #[test]

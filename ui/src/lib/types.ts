@@ -453,10 +453,12 @@ export type JobState = 'Waiting' | 'Started' | 'Ended';
 
 /** A Job that may wait, or such a run of a CronJob. */
 export interface JobStatus {
-  /** When it has to be finished. */
+  /** When it has to be finished. Equals `submitted` for a Job that has no window. */
   deadline: Timestamp;
   /** Whether that rests on a site's guess, and not on a published forecast. */
   guessed?: boolean;
+  /** Whether it is due, and waits for the power limit of its site. */
+  held?: boolean;
   /** Whether it has started too late to finish by then. */
   late?: boolean;
   /** The name of the Job. */

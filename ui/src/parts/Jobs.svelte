@@ -29,12 +29,12 @@
               <p class={{ small: named, muted: named }}>{row.name}</p>
             </Column>
             <Column heading="Start" {row}>
-              {moment(Date.parse(row.start))} at {row.site}
+              {row.held ? 'Held by the power limit' : moment(Date.parse(row.start))} at {row.site}
               {#if !named}<span class="chip">{row.state.toLowerCase()}</span>{/if}
               {#if row.late}<span class="chip">late</span>{/if}
             </Column>
             <Column heading="Deadline" class="wide-only muted" {row}>
-              {moment(Date.parse(row.deadline))}
+              {row.deadline === row.submitted ? '–' : moment(Date.parse(row.deadline))}
             </Column>
             <Column heading="Expected to save" {row}>
               {row.saves?.join(', ') || '–'}

@@ -46,7 +46,7 @@ pub struct JobStatus {
     pub submitted: Timestamp,
     /// When it has started, or is planned to start.
     pub start: Timestamp,
-    /// When it has to be finished.
+    /// When it has to be finished. Equals `submitted` for a Job that has no window.
     pub deadline: Timestamp,
     /// Whether it has started too late to finish by then.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -57,6 +57,9 @@ pub struct JobStatus {
     /// Whether that rests on a site's guess, and not on a published forecast.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub guessed: bool,
+    /// Whether it is due, and waits for the power limit of its site.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub held: bool,
 }
 
 impl JobStatus {
@@ -74,6 +77,9 @@ impl JobStatus {
     pub fn sentence(&self) -> String {
         let Self { name, site, .. } = self;
         let [start, deadline] = [self.start, self.deadline].map(Timestamp::to_seconds_string);
+        if self.held {
+            return format!("Job/{name} waits at {site} until the power limit there allows it");
+        }
         let verb = match self.state {
             JobState::Waiting => "starts",
             JobState::Started | JobState::Ended => "started",
@@ -82,7 +88,10 @@ impl JobStatus {
             true => "too late to finish by",
             false => "to finish by",
         };
-        let text = format!("Job/{name} {verb} at {site} at {start}, {end} {deadline}");
+        let mut text = format!("Job/{name} {verb} at {site} at {start}");
+        if self.deadline > self.submitted {
+            text = format!("{text}, {end} {deadline}");
+        }
         let basis = match self.guessed {
             true => "a guess",
             false => "the forecast",
@@ -123,6 +132,8 @@ pub struct Submission {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     const STORED: &str = r#"{"digest":"d","at":"1970-01-01T00:00:00.000Z","chosen":{"name":"train","site":"oslo","state":"Waiting","submitted":"1970-01-01T00:00:00.000Z","start":"1970-01-01T03:00:00.000Z","deadline":"1970-01-02T00:00:00.000Z","late":true,"saves":["50% carbon"],"guessed":true}}"#;
@@ -142,6 +153,16 @@ mod tests {
         assert_eq!(
             job.sentence(),
             "Job/train starts at oslo at 1970-01-01T03:00:00Z, to finish by 1970-01-02T00:00:00Z; by a guess, that saves 50% carbon"
+        );
+    }
+
+    #[test]
+    fn a_job_that_is_held_promises_no_start() {
+        let mut job = json!(job());
+        job["held"] = true.into();
+        assert_eq!(
+            JobStatus::deserialize(job).unwrap().sentence(),
+            "Job/train waits at oslo until the power limit there allows it"
         );
     }
 

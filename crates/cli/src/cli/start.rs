@@ -78,10 +78,13 @@ async fn start(
     let patch = json!({"metadata": {"annotations": {START_NOW: ids.join(",")}}});
     session.client.merge(path, &patch).await?;
     for job in meant {
-        let name = &job.name;
-        session
-            .ui
-            .out(&format!("Job/{name} of {title} starts now"))?;
+        let (name, site) = (&job.name, &job.site);
+        session.ui.out(&match job.held {
+            true => {
+                format!("Job/{name} of {title} starts when the power limit at {site} allows it")
+            }
+            false => format!("Job/{name} of {title} starts now"),
+        })?;
     }
     Ok(true)
 }

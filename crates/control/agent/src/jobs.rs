@@ -1,5 +1,6 @@
 //! When the site starts the Jobs that its backend holds back.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -8,11 +9,13 @@ use krake_model::Timestamp;
 use krake_model::application::Assignment;
 use krake_model::jobs::{JobState, JobStatus, LISTED_MAX, Submission};
 use krake_placement::decide::SiteState;
+use krake_placement::queue::priority_in;
 use krake_placement::waiting::{Waiting, seed};
 use krake_placement::window::{Window, best_start};
 use krake_spec::definitions::Definitions;
-use krake_workload::jobs::{Timing, next_run};
+use krake_workload::jobs::{Timing, is_suspended_by_user, next_run};
 use krake_workload::title;
+use serde_json::Value;
 
 /// What the catalog says about the Jobs of an application.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -43,10 +46,8 @@ pub struct Planner<'a> {
 }
 
 impl Planner<'_> {
-    /// The window of a Job. `None` if its manifest no longer lets it wait.
-    fn window(&self, job: &TimedJob) -> Option<Window> {
-        let mut manifests = self.assignment.manifests.iter();
-        let manifest = manifests.find(|manifest| title(manifest) == job.component)?;
+    /// The window of a Job. `None` if its manifest does not let it wait.
+    fn window(&self, job: &TimedJob, manifest: &Value) -> Option<Window> {
         let timing = Timing::of(manifest)?;
         let submission = self.submission(job);
         let submitted = submission.map_or(job.created, |submission| submission.at);
@@ -70,13 +71,14 @@ impl Planner<'_> {
 
     /// The plan of a Job that is held back. If it is due, its state is [`JobState::Started`], and
     /// the node has to start it.
-    pub fn plan(&self, job: &TimedJob) -> JobStatus {
-        let (now, here, window) = (self.now, &self.site.target.site, self.window(job));
+    fn plan(&self, job: &TimedJob, manifest: Option<&Value>) -> JobStatus {
+        let (now, here) = (self.now, &self.site.target.site);
+        let window = manifest.and_then(|manifest| self.window(job, manifest));
         let waiting = Waiting {
             name: &job.name,
             window: window.unwrap_or(Window {
                 submitted: job.created,
-                deadline: now,
+                deadline: job.created,
                 duration: Duration::ZERO,
                 seed: 0,
             }),
@@ -112,14 +114,37 @@ impl Planner<'_> {
     }
 
     /// The Jobs that have to be started now, and all that the owner is told of.
-    pub fn plan_all(&self, jobs: &[TimedJob]) -> (Vec<JobStatus>, Vec<JobStatus>) {
+    ///
+    /// `is_allowed` gets each Job that is due with its manifest, by priority and age. It says
+    /// whether the power limit lets the Job start. While `is_moving`, no Job starts.
+    pub fn plan_all(
+        &self,
+        jobs: &[TimedJob],
+        is_moving: bool,
+        mut is_allowed: impl FnMut(&TimedJob, &Value) -> bool,
+    ) -> (Vec<JobStatus>, Vec<JobStatus>) {
+        let manifests = self.assignment.manifests.iter();
+        let manifests = BTreeMap::from_iter(manifests.map(|one| (title(one), one)));
+        let mut jobs = Vec::from_iter(jobs.iter().map(|job| (job, manifests.get(&job.component))));
+        jobs.sort_by_cached_key(|(job, manifest)| {
+            let priority = manifest.and_then(|manifest| priority_in(manifest));
+            (Reverse(priority.unwrap_or(0)), job.created)
+        });
         let (mut due, mut all) = (Vec::new(), Vec::new());
-        for job in jobs {
+        for (job, manifest) in jobs {
+            let is_suspended = manifest.is_some_and(|one| is_suspended_by_user(one));
             match job.state {
-                JobState::Waiting if job.is_paused => {}
+                JobState::Waiting if job.is_paused || is_suspended => {}
                 JobState::Waiting => {
-                    let plan = self.plan(job);
-                    due.extend((plan.state == JobState::Started).then(|| plan.clone()));
+                    let mut plan = self.plan(job, manifest.copied());
+                    if plan.state == JobState::Started {
+                        plan.held = !is_moving && !manifest.is_none_or(|one| is_allowed(job, one));
+                        if plan.held || is_moving {
+                            plan = self.postponed(plan);
+                        } else {
+                            due.push(plan.clone());
+                        }
+                    }
                     all.push(plan);
                 }
                 state => all.extend(job.started.clone().map(|job| JobStatus { state, ..job })),
@@ -128,6 +153,18 @@ impl Planner<'_> {
         all.sort_by_key(|job| (job.state, job.start));
         all.truncate(LISTED_MAX);
         (due, all)
+    }
+
+    /// The plan of a Job that is due and may not start. A start that moved with the clock would be
+    /// a write to the catalog each time.
+    fn postponed(&self, plan: JobStatus) -> JobStatus {
+        let shown = self.orders.shown.iter().find(|one| one.name == plan.name);
+        let start = shown.map_or(plan.start, |shown| shown.start.min(plan.start));
+        JobStatus {
+            state: JobState::Waiting,
+            start: start.min(plan.deadline),
+            ..plan
+        }
     }
 }
 

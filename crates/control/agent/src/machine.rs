@@ -69,7 +69,7 @@ pub struct Machine {
     reserved: Option<Epoch>,
     /// When the last repair ended, and the shortest pause before the next one.
     repair: Option<(Steady, Duration)>,
-    /// The most pods that the operator's limit has left to its Job.
+    /// The pods that the operator's limits leave to each of its Jobs.
     width: Option<u64>,
 }
 
@@ -177,10 +177,10 @@ impl Machine {
         self.applied = None;
     }
 
-    /// Does the same if its Job may have more pods than before.
-    pub fn widen(&mut self, width: Option<u64>) {
-        if width > self.width {
-            (self.width, self.applied) = (width, None);
+    /// Does the same if its Jobs get another number of pods.
+    pub fn resize(&mut self, width: Option<u64>) {
+        if std::mem::replace(&mut self.width, width) != width && width.is_some() {
+            self.applied = None;
         }
     }
 

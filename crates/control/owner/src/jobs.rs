@@ -246,7 +246,7 @@ pub(crate) fn events(before: &ApplicationStatus, after: &ApplicationStatus) -> V
         let mut known = before.jobs.iter();
         !known.any(|known| {
             known.id() == job.id()
-                && waits(known) == waits(job)
+                && (waits(known), known.held) == (waits(job), job.held)
                 && (waits(job) || known.site == job.site)
         })
     };

@@ -40,6 +40,8 @@ pub struct Workload {
     pub is_copied: bool,
     /// Whether new Jobs that may wait are held back until [`Copies::start_job`].
     pub holds_jobs: bool,
+    /// The names of further Jobs that are held back when they are new or resumed.
+    pub held_jobs: BTreeSet<String>,
     /// Whether its CronJobs are suspended, because a move waits for the Jobs that run.
     pub holds_runs: bool,
     /// Whether its namespace is sealed, so that no other namespace may reach its machines.
@@ -50,7 +52,7 @@ pub struct Workload {
     /// run in turn, and one that is larger than this needs capacity for only one pod.
     pub at_once: Option<krake_model::Resources>,
     /// The most pods that its Job may have at once, because of the limit of the site's operator. A
-    /// Job that has more already keeps them.
+    /// Job that runs with more keeps them.
     pub width: Option<u64>,
 }
 
@@ -67,6 +69,7 @@ impl Workload {
             pause_token: None,
             is_copied: false,
             holds_jobs: false,
+            held_jobs: BTreeSet::new(),
             holds_runs: false,
             is_sealed: false,
             earlier_uses: Vec::new(),
@@ -276,6 +279,16 @@ pub trait Copies: Send + Sync {
     /// When the Job could not be changed.
     async fn start_job(&self, uid: AppUid, job: &JobStatus) -> Result<(), BackendError> {
         let message = format!("this backend runs no Jobs, such as {} of {uid}", job.name);
+        Err(BackendError::new(Code::Unsupported, message))
+    }
+
+    /// Ends the pods of a Job, which then waits for [`Copies::start_job`]. Does nothing for a Job
+    /// that does not run.
+    ///
+    /// # Errors
+    /// When the Job could not be changed.
+    async fn stop_job(&self, uid: AppUid, name: &str) -> Result<(), BackendError> {
+        let message = format!("this backend runs no Jobs, such as {name} of {uid}");
         Err(BackendError::new(Code::Unsupported, message))
     }
 

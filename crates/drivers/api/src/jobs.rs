@@ -14,6 +14,8 @@ pub struct TimedJob {
     pub component: String,
     /// How far it is.
     pub state: JobState,
+    /// Its `parallelism` at the backend, which may be lower than that of its manifest.
+    pub width: u64,
     /// When the backend has created it.
     pub created: Timestamp,
     /// The longest of the last successful runs of its CronJob.

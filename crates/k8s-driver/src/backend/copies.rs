@@ -144,6 +144,12 @@ impl Copies for KubernetesBackend {
         inner.start_job(uid, job).await
     }
 
+    async fn stop_job(&self, uid: AppUid, name: &str) -> Result<(), BackendError> {
+        let inner = &self.inner();
+        inner.load().await?;
+        inner.stop_job(uid, name).await
+    }
+
     async fn observe(&self) -> Result<Vec<Observed>, BackendError> {
         let inner = &self.inner();
         inner.load().await?;

@@ -283,7 +283,7 @@ impl Inner {
                 && applied.is_some_and(|applied| applied.uid == uid(found))
                 && !known.has_changed(object, found)
                 && (known.rewirings == 0 || !is_service(object))
-                && (object.kind != "Job" || workload.width.is_none())
+                && (workload.width.is_none() || manifest["spec"]["parallelism"].as_u64() <= Some(1))
                 && (object.kind != "CronJob"
                     || (found["spec"]["suspend"] == true)
                         == (workload.holds_runs || manifest["spec"]["suspend"] == true))

@@ -19,7 +19,7 @@ use super::mirrors::MIRROR_LABEL;
 use super::objects::reference;
 use super::waiting::hold;
 use crate::cluster::call;
-use crate::leases::number_pods;
+use crate::leases::{is_waiting, number_pods};
 use crate::ledger::{APP_ANNOTATION, ObjectRef, UID_LABEL};
 use crate::movers::claims::keep_received;
 use crate::openshift;
@@ -92,7 +92,7 @@ impl Inner {
     }
 }
 
-/// Lowers the parallelism of a Job to [`Workload::width`], but never below the one that it has.
+/// Lowers the parallelism of a Job to [`Workload::width`], but never below the one that it runs with.
 async fn narrow(
     workload: &Workload,
     api: &Api<DynamicObject>,
@@ -104,7 +104,8 @@ async fn narrow(
     let count = count.map_or(0, |pods| pods.count);
     if let Some(width) = workload.width.filter(|width| *width < count) {
         let live = json!(call(&object.to_string(), api.get_opt(&object.name)).await?);
-        let present = live["spec"]["parallelism"].as_u64().unwrap_or(0);
+        let present = live["spec"]["parallelism"].as_u64();
+        let present = present.filter(|_| !is_waiting(&live)).unwrap_or(0);
         manifest["spec"]["parallelism"] = width.max(present).min(count).into();
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! Holds back the Jobs that may wait, and starts them when the node says so.
+//! Holds back the Jobs that may wait for an hour or for power, and starts them when the node says so.
 //!
 //! Such a Job is created suspended and with a label, and a CronJob gets both in its template. The
 //! label tells it from a Job that its user or a lease has suspended. All state is in the Jobs, so a
@@ -19,10 +19,11 @@ use serde::Deserialize as _;
 use serde_json::{Value, json};
 use tracing::debug;
 
-use super::fingerprint::uid;
+use super::ended::job_named;
+use super::fingerprint::{fingerprint, uid};
 use super::{Inner, Known};
 use crate::cluster::{call, write};
-use crate::leases::{WAITING, is_waiting};
+use crate::leases::{STOPPED, WAITING, is_waiting};
 use crate::ledger::{Ledger, ObjectRef};
 use crate::readiness::Health;
 
@@ -61,6 +62,9 @@ pub(super) fn health(ledger: &Ledger, usual: Health, job: &Value) -> Health {
     }
     let mut objects = ledger.objects.iter();
     match objects.all(|one| is_passive(&format!("{}/{}", one.api_version, one.kind))) {
+        true if waits && Timing::of_job(job).is_none() => {
+            Health::waiting("the job waits for the site's power limit")
+        }
         true if waits => Health::waiting("the job waits for a better hour"),
         true => usual,
         false => Health {
@@ -88,6 +92,7 @@ fn timed(job: &Value, component: &ObjectRef) -> Option<TimedJob> {
         name: job["metadata"]["name"].as_str()?.to_owned(),
         component: format!("{}/{}", component.kind, component.name),
         state,
+        width: job["spec"]["parallelism"].as_u64().unwrap_or(1),
         created: time(&job["metadata"]["creationTimestamp"])?,
         measured: None,
         is_paused: false,
@@ -131,7 +136,7 @@ fn suspend(job: &mut Value) {
 }
 
 /// Suspends a Job that may wait, or the Jobs of such a CronJob. `written` is the manifest as the
-/// user has written it. A Job that has started is never suspended again. Before a move stops the
+/// user has written it. An apply never suspends a Job that runs. Before a move stops the
 /// application, its CronJobs are suspended, too.
 pub(super) async fn hold(
     (workload, written): (&Workload, &Value),
@@ -142,7 +147,9 @@ pub(super) async fn hold(
     if workload.holds_runs && object.kind == "CronJob" && manifest["spec"].is_object() {
         manifest["spec"]["suspend"] = true.into();
     }
-    if !workload.holds_jobs || Timing::of(written).is_none() || is_suspended_by_user(written) {
+    let is_held = object.kind == "Job" && workload.held_jobs.contains(&object.name);
+    let may_wait = workload.holds_jobs && Timing::of(written).is_some();
+    if !(is_held || may_wait) || is_suspended_by_user(written) {
         return Ok(());
     }
     if let Some(template) = manifest.pointer_mut("/spec/jobTemplate") {
@@ -151,7 +158,12 @@ pub(super) async fn hold(
     }
     // The watches may lag behind a start.
     let live = call(&object.to_string(), api.get_opt(&object.name)).await?;
-    if live.is_none_or(|live| is_waiting(&json!(live))) {
+    let is_resumed = |live: &Value| {
+        is_held
+            && live["spec"]["suspend"] == true
+            && live["metadata"]["annotations"][STOPPED].is_null()
+    };
+    if (live.map(|live| json!(live))).is_none_or(|live| is_waiting(&live) || is_resumed(&live)) {
         suspend(manifest);
     }
     Ok(())
@@ -237,28 +249,67 @@ impl Inner {
         let Some(place) = place else {
             return Ok(());
         };
-        let api = self.api_for_dependents(DependentKind::Job, &place).await?;
-        let what = format!("starting Job/{}", job.name);
-        let live = json!(call(&what, api.get_opt(&job.name)).await?);
-        if is_waiting(&live) {
-            let patch = json!({
-                "metadata": {
-                    "uid": uid(&live),
-                    "labels": {WAITING: null},
-                    "annotations": {STARTED: json!(job).to_string()},
-                },
-                "spec": {"suspend": false},
-            });
+        // A Job that has only waited for power runs like any other.
+        let started = (job.deadline > job.submitted).then(|| json!(job).to_string());
+        let patch = json!({
+            "metadata": {"labels": {WAITING: null}, "annotations": {STARTED: started}},
+            "spec": {"suspend": false},
+        });
+        self.patch_job(app, (&place, &job.name), is_waiting, patch)
+            .await?;
+        if let Some(known) = self.known.lock().get_mut(&app) {
+            // The copy was ready only because the Job did not count yet.
+            known.was_ready &= started.is_some();
+        }
+        Ok(())
+    }
+
+    pub(super) async fn stop_job(&self, app: AppUid, name: &str) -> Result<(), BackendError> {
+        let place = self.known.lock().get(&app).and_then(|known| {
+            let is_own = self.batch(known, "Job").any(|(one, _)| one.name == name);
+            is_own.then(|| known.ledger.namespace.clone())
+        });
+        let Some(place) = place else {
+            return Ok(());
+        };
+        let runs = |job: &Value| job["spec"]["suspend"] != true && !has_ended_as("Job", job);
+        let mut patch = json!({"spec": {}});
+        suspend(&mut patch);
+        self.patch_job(app, (&place, name), runs, patch).await
+    }
+
+    /// Changes a Job if it `needs` that. The change does not count as drift, whose repairs back off.
+    async fn patch_job(
+        &self,
+        app: AppUid,
+        (place, name): (&str, &str),
+        needs: fn(&Value) -> bool,
+        mut patch: Value,
+    ) -> Result<(), BackendError> {
+        let api = self.api_for_dependents(DependentKind::Job, place).await?;
+        let (what, object) = (format!("changing Job/{name}"), job_named(name));
+        let live = json!(call(&what, api.get_opt(name)).await?);
+        let is_intact = |known: &Known| !known.drifted && !known.has_changed(&object, &live);
+        let was_intact = self.known.lock().get(&app).is_some_and(is_intact);
+        let mut changed = None;
+        if !live.is_null() && needs(&live) {
+            patch["metadata"]["uid"] = uid(&live).into();
             let params = PatchParams {
                 field_manager: Some(MANAGER.to_owned()),
                 ..PatchParams::default()
             };
-            write(&what, api.patch(&job.name, &params, &Patch::Merge(patch))).await?;
+            changed = Some(write(&what, api.patch(name, &params, &Patch::Merge(patch))).await?);
         }
         if let Some(known) = self.known.lock().get_mut(&app) {
             // The start of a run does not change its CronJob.
             let lists = known.runs.values_mut();
             lists.for_each(|listed| listed.version = Value::Null);
+            if let Some(changed) = changed.filter(|_| was_intact && !known.applying)
+                && let Some(applied) = known.applied.get_mut(&object)
+            {
+                *applied = fingerprint(&json!(changed));
+                self.look_back(known);
+            }
         }
         Ok(())
     }

@@ -225,7 +225,7 @@ impl<'a> Chooser<'a> {
         {
             return tie;
         }
-        // A site can only stop a Job that is placed by itself.
+        // Only a Job that is placed by itself gives way to others, and then finds another site.
         let is_preemptible = job["metadata"]["annotations"][PREEMPTIBLE] == "true";
         match &mut self.home {
             _ if self.services.is_empty() => Placed::Alone,

@@ -118,7 +118,11 @@ pub(super) fn text(app: &AppKey, why: &Why, now: Timestamp) -> String {
         }
     }
     why.jobs.iter().for_each(|job| add("job", &job.sentence()));
-    if why.jobs.iter().any(|job| job.state == JobState::Waiting) {
+    if why
+        .jobs
+        .iter()
+        .any(|job| job.state == JobState::Waiting && !job.held)
+    {
         add(
             "",
             &format!("{} ends the waiting", app.command(Action::Start)),

@@ -24,6 +24,7 @@ fn held(kind: &str) -> TimedJob {
         name: "a".to_owned(),
         component: format!("{kind}/a"),
         state: JobState::Waiting,
+        width: 1,
         created: hour(0),
         measured: None,
         is_paused: false,
@@ -54,7 +55,7 @@ fn plan(manifest: Value, job: TimedJob, orders: &JobOrders, now: i64) -> (usize,
         definitions: &Definitions::default(),
         now: hour(now),
     };
-    let (due, all) = planner.plan_all(&[job]);
+    let (due, all) = planner.plan_all(&[job], false, |_, _| true);
     (due.len(), all)
 }
 
@@ -101,6 +102,9 @@ fn a_run_starts_at_its_users_word_or_without_a_window_but_not_while_suspended() 
     };
     let mut bare = cron.clone();
     bare["metadata"]["annotations"] = Value::Null;
+    let mut suspended = manifest("Job", "");
+    suspended["spec"]["suspend"] = true.into();
+    assert_eq!(plan(suspended, held("Job"), &urged, 0).0, 0);
     for (manifest, orders, is_paused, expected) in [
         (&cron, &usual, false, 0),
         (&cron, &urged, false, 1),
@@ -116,4 +120,36 @@ fn a_run_starts_at_its_users_word_or_without_a_window_but_not_while_suspended() 
         assert_eq!(due, expected, "{manifest} {orders:?}");
         assert!(all.iter().all(|job| !job.late));
     }
+}
+
+#[test]
+fn the_limit_admits_jobs_by_priority_and_age_and_the_others_keep_their_status() {
+    let all = [("old", 0, "0"), ("new", 1, "0"), ("urgent", 2, "5")];
+    let manifests = all.map(|(name, _, priority)| {
+        json!({"apiVersion": "batch/v1", "kind": "Job",
+            "metadata": {"name": name, "annotations": {"krake.dev/priority": priority}}})
+    });
+    let jobs = all.map(|(name, created, _)| TimedJob {
+        name: name.to_owned(),
+        component: format!("Job/{name}"),
+        created: hour(created),
+        ..held("Job")
+    });
+    let plan = |now, places| {
+        let planner = Planner {
+            assignment: &run(&records(CopyRole::Active, &manifests), None).assignment,
+            orders: &JobOrders::default(),
+            site: &SiteState::unreported(target()),
+            weights: &BTreeMap::new(),
+            definitions: &Definitions::default(),
+            now: hour(now),
+        };
+        let mut places = 0..places;
+        planner.plan_all(&jobs, false, |_, _| places.next().is_some())
+    };
+    let (due, all) = plan(3, 2);
+    let due = Vec::from_iter(due.iter().map(|job| job.name.as_str()));
+    assert_eq!(due, ["urgent", "old"]);
+    assert_eq!((all[0].name.as_str(), all[0].held), ("new", true));
+    assert_eq!(plan(3, 0), plan(4, 0));
 }

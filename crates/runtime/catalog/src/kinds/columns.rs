@@ -124,6 +124,9 @@ fn next_job(application: &Value) -> Value {
     let Some(job) = jobs.find(|job| job.state == JobState::Waiting) else {
         return Value::Null;
     };
+    if job.held {
+        return format!("held by the power limit at {}", job.site).into();
+    }
     let text = format!("{} at {}", job.start.to_seconds_string(), job.site);
     let saves = job
         .saves

@@ -83,7 +83,7 @@ fn home(federation: &Federation, namespace: &str, application: &Value) -> Option
     let state = backends.find(|one| one.target.site == site && one.kinds.contains(jobs))?;
     let room = state.room.as_deref();
     if state.metrics.get(POWER_LIMIT).is_some() {
-        // The site checks its power limit only for a Job that is placed by itself.
+        // A Job that stays would wait for the limit, although another site might have power.
         return Some(Home::OneOfSeveral(Free::default()));
     }
     Some(Home::OneOfSeveral(Free {

@@ -21,7 +21,7 @@ use krake_node_catalog::level::Feature;
 use krake_node_catalog::records::ReportedState;
 use krake_node_federation::rpc::{Reply, Reserve};
 use krake_placement::trade::Terms;
-use krake_workload::jobs::JOB;
+use krake_workload::jobs::{JOB, runs_once};
 use krake_workload::needs::{Needs, kind_of, needs_of};
 use krake_workload::variant::without_ended;
 use parking_lot::Mutex;
@@ -312,7 +312,10 @@ impl Capacity {
         let manifests = self.open_manifests(assignment);
         let needs = needs_of(&manifests).ok()?;
         let of_capacity = self.width(&needs, &self.left_for(backend, assignment.uid));
-        let of_power = self.power.width_of(assignment.uid, &manifests);
+        // The Jobs of another Application with workloads are part of its rollout.
+        let of_power = (runs_once(&needs) || assignment.app.is_plain())
+            .then(|| self.power.width_of(assignment.uid, &manifests))
+            .flatten();
         of_capacity.into_iter().chain(of_power).min()
     }
 

@@ -400,8 +400,9 @@ impl Copies {
             .ok()
             .and_then(|(_, observed)| observed.as_ref());
         let obeyed = self.context.ledger.get(&uid);
+        self.jobs.note_rollout(obeyed.as_ref(), &run.assignment);
         let width = self.capacity.width_of(backend, &run.assignment);
-        backend.machine(uid, |machine| machine.widen(width));
+        backend.machine(uid, |machine| machine.resize(width));
         let machine = backend.machine(uid, |machine| *machine);
         let state = machine.classify(&mut run, obeyed.as_ref(), &answer);
         if state == State::Stranded {
@@ -491,6 +492,7 @@ impl Copies {
                     is_copied: run.is_copied,
                     width: self.capacity.width_of(backend, assignment),
                     holds_runs: run.holds_runs,
+                    held_jobs: self.jobs.held(assignment),
                     is_sealed: self.context.federation.seals.get(&app.namespace).is_some(),
                     earlier_uses: self.context.earlier_uses(app, &assignment.manifests),
                     holds_jobs: Feature::WaitingJobs.is_allowed(&self.context.federation.catalog),

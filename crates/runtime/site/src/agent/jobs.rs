@@ -1,22 +1,30 @@
-//! Starts the Jobs that wait at this site when their hour has come.
+//! Starts the Jobs that wait at this site, when their hour has come and the power limit allows it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use krake_agent::jobs::Planner;
 use krake_agent::machine::PAUSE_MIN;
 use krake_agent::orders::Run;
+use krake_agent::power::jobs::{of_rollout, suspendable};
 use krake_driver::{Observed, TimedJob};
 use krake_model::AppUid;
+use krake_model::application::Assignment;
+use krake_model::continuity::UnreadyState;
 use krake_model::decision::Target;
 use krake_model::jobs::{JobState, JobStatus};
+use krake_model::plain::APP;
 use krake_node_catalog::clock::now;
+use krake_node_catalog::level::Feature;
 use krake_node_catalog::records::CopyReport;
 use krake_owner::world::World as _;
 use krake_placement::decide::SiteState;
+use krake_workload::jobs::has_end;
 use krake_workload::title;
+use krake_workload::variant::is_job;
 use parking_lot::Mutex;
+use serde_json::Value;
 use tracing::{info, warn};
 
 use super::context::{Context, part};
@@ -53,11 +61,48 @@ part! {
         state {
             /// Those of each copy that run now.
             running: Mutex<BTreeMap<CopyKey, Vec<TimedJob>>>,
+            /// The UIDs of the plain Jobs of each copy that the power limit does not hold back.
+            of_rollouts: Mutex<BTreeMap<CopyKey, BTreeSet<String>>>,
         }
     }
 }
 
 impl Jobs {
+    /// Whether the Jobs of an application start one by one, as the power limit allows. A Job that is
+    /// placed by itself was admitted, and any other Application changes only by a rollout.
+    fn is_limited(&self, assignment: &Assignment) -> bool {
+        let catalog = &self.context.federation.catalog;
+        assignment.app.name == APP
+            && self.power.limit().is_some()
+            && Feature::Batches.is_allowed(catalog)
+    }
+
+    /// Notes which new Jobs of an assignment belong to a rollout. `obeyed` is the one before it.
+    pub(super) fn note_rollout(&self, obeyed: Option<&Assignment>, next: &Assignment) {
+        if !self.is_limited(next) || obeyed.is_some_and(|one| one.epoch >= next.epoch) {
+            return;
+        }
+        let before = obeyed.filter(|one| !one.delete);
+        let new = of_rollout(before.map_or(&[], |one| &one.manifests), &next.manifests);
+        let present = BTreeSet::from_iter(next.manifests.iter().filter_map(suspendable));
+        let mut all = self.of_rollouts.lock();
+        let own = all.entry((next.uid, next.backend.clone())).or_default();
+        own.retain(|uid| present.contains(uid.as_str()));
+        own.extend(new);
+    }
+
+    /// The names of the Jobs that must not start before the power limit allows it.
+    pub(super) fn held(&self, assignment: &Assignment) -> BTreeSet<String> {
+        let (all, is_limited) = (self.of_rollouts.lock(), self.is_limited(assignment));
+        let exempt = all.get(&(assignment.uid, assignment.backend.clone()));
+        let jobs = assignment.manifests.iter().filter(|_| is_limited);
+        let held = jobs.filter(|job| {
+            suspendable(job).is_some_and(|uid| exempt.is_none_or(|all| !all.contains(uid)))
+        });
+        let names = held.filter_map(|job| job["metadata"]["name"].as_str());
+        names.map(str::to_owned).collect()
+    }
+
     /// Starts the Jobs of a copy that are due, and reports the copy with its Jobs. Returns the pause
     /// before the next look if one waits.
     pub(super) async fn report(
@@ -90,22 +135,7 @@ impl Jobs {
         let is_running = |job: &&TimedJob| job.state == JobState::Started;
         let running = observed.jobs.iter().filter(is_running).cloned().collect();
         self.running.lock().insert(key, running);
-        let (mut due, mut all) = self.plan_jobs(backend, run, &observed.jobs);
-        let may_start = |due: &JobStatus| {
-            let job = observed.jobs.iter().find(|job| job.name == due.name);
-            let mut manifests = run.assignment.manifests.iter();
-            let manifest = job.and_then(|job| manifests.find(|one| title(one) == job.component));
-            !run.holds_runs && manifest.is_none_or(|job| self.power.start_job(backend, uid, job))
-        };
-        for held in due.extract_if(.., |job| !may_start(job)) {
-            let held = all.iter_mut().filter(|job| **job == held);
-            for job in held {
-                // A start that moves with each look would be a write to the catalog each time.
-                let shown = run.jobs.shown.iter().find(|shown| shown.name == job.name);
-                job.start = shown.map_or(job.start, |shown| shown.start.min(job.start));
-                job.state = JobState::Waiting;
-            }
-        }
+        let (due, mut all) = self.plan_jobs(backend, run, observed);
         let mut pause = None;
         for job in due {
             pause = Some(match backend.driver.start_job(uid, &job).await {
@@ -140,7 +170,7 @@ impl Jobs {
         &self,
         backend: &SiteBackend,
         run: &Run,
-        jobs: &[TimedJob],
+        observed: &Observed,
     ) -> (Vec<JobStatus>, Vec<JobStatus>) {
         let federation = &self.context.federation;
         let moment = federation.moment();
@@ -151,7 +181,13 @@ impl Jobs {
         };
         let site = moment.sites().iter().find(|site| site.target == target);
         let definitions = moment.definitions();
-        Planner {
+        let open = observed.unready.iter();
+        let open = open.filter(|one| one.state == UnreadyState::Running);
+        let open = BTreeSet::from_iter(open.map(|one| one.name.as_str()));
+        let runs = |one: &&Value| !is_job(one) && !has_end(one) || open.contains(&*title(one));
+        let running = run.assignment.manifests.iter().filter(runs);
+        let mut budget = self.power.budget(run.assignment.uid, running);
+        let (due, mut all) = Planner {
             assignment: &run.assignment,
             orders: &run.jobs,
             site: &site
@@ -164,7 +200,16 @@ impl Jobs {
             definitions,
             now: now(),
         }
-        .plan_all(jobs)
+        .plan_all(&observed.jobs, run.holds_runs, |job, manifest| {
+            budget
+                .as_mut()
+                .is_none_or(|budget| budget.take(job, manifest))
+        });
+        if !Feature::Batches.is_allowed(&federation.catalog) {
+            // Owners of a lower level would drop the field.
+            all.iter_mut().for_each(|job| job.held = false);
+        }
+        (due, all)
     }
 
     /// The Job of an application with this name, if it may have waited, and runs now.
@@ -184,5 +229,6 @@ impl Jobs {
     /// Forgets the Jobs of a copy that is gone.
     pub(super) fn forget_jobs(&self, key: &CopyKey) {
         self.running.lock().remove(key);
+        self.of_rollouts.lock().remove(key);
     }
 }

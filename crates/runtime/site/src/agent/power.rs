@@ -1,22 +1,26 @@
 //! What the site's applications draw, against the limit and the demand of its operator.
 
+mod jobs;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use krake_agent::power::{Draw, Schedule, objection};
-use krake_agent::reservations::UNLIMITED;
 use krake_driver::{BackendError, PodTime, Workload};
 use krake_model::assignment::ReportedState;
 use krake_model::metric::{POWER_LIMIT, POWER_USED, POWER_WANTED};
+use krake_model::plain::APP;
 use krake_model::{AppUid, Resources, Timestamp};
 use krake_node_catalog::clock::now;
 use krake_savings::{Size, Watts};
-use krake_workload::jobs::{Timing, known_duration, runs_once};
+use krake_workload::jobs::{known_duration, runs_once};
 use krake_workload::needs::needs_of;
+use krake_workload::variant::is_job;
 use parking_lot::Mutex;
 use serde_json::Value;
 
+pub(super) use self::jobs::JobDraw;
 use super::SiteBackend;
 use super::context::{Context, part};
 use super::outbox::Outbox;
@@ -52,12 +56,16 @@ part! {
             levers: Mutex<Levers>,
             /// What the pods of each backend draw.
             drawn: Mutex<BTreeMap<String, Draws>>,
+            /// The part of that which the Jobs of Applications draw.
+            jobs: Mutex<BTreeMap<AppUid, JobDraw>>,
+            /// The Jobs that were started and have no pod yet.
+            starts: Mutex<BTreeMap<AppUid, jobs::Start>>,
             /// The applications that were asked to leave. One whose pods draw more than its
             /// manifests say would otherwise return, and be asked again.
             excesses: Mutex<BTreeMap<AppUid, Excess>>,
             /// The Jobs that run fewer pods because of the limit, with their last grant of watts.
             narrowed: Mutex<BTreeMap<AppUid, (f64, Timestamp)>>,
-            /// Held while a Job gets its width, so that two Jobs do not get the same watts.
+            /// Held while a Job gets its width or its start, so that two Jobs do not get the same watts.
             granting: Mutex<()>,
         }
     }
@@ -79,6 +87,13 @@ impl Levers {
         let mut size = Size::of(needs, manifests);
         size.gpus *= (needs.pods as f64 / whole.pods.max(1) as f64).min(1.0);
         self.watts.watts(&size)
+    }
+
+    fn without_jobs(&self, manifests: &[Value]) -> f64 {
+        let others = manifests.iter().filter(|one| !is_job(one));
+        others
+            .map(|one| self.watts_of(std::slice::from_ref(one), None))
+            .sum()
     }
 
     fn draw_of(&self, workload: &Workload, needs: &Resources) -> Draw {
@@ -140,6 +155,7 @@ impl Power {
             draw.watts += watts.watts(&Size::of_pod(&pod.requests, &pod.devices));
         }
         self.drawn.lock().insert(backend.name.clone(), drawn);
+        self.note_jobs(backend, &pods, watts);
     }
 
     /// The pods of a backend. On a backend of machines, each assigned application counts as one.
@@ -195,11 +211,18 @@ impl Power {
 
     /// The same with the promises and the grants. A promise and its pods count once.
     fn draws(&self) -> Draws {
-        let (levers, mut all) = (self.levers.lock().clone(), self.drawn());
+        let (levers, mut all) = (self.levers.lock().clone(), self.drawn_soon());
         for backend in &self.context.backends {
             let promised = backend.reservations.lock().promised();
             for (workload, needs) in promised {
-                let promised = levers.draw_of(&workload, &needs);
+                let mut promised = levers.draw_of(&workload, &needs);
+                let is_here = || self.context.ledger.app_of(&workload.uid).is_some();
+                if workload.app.name == APP && levers.limit.is_some() && is_here() {
+                    // Its Jobs count from their starts.
+                    promised.watts = promised
+                        .watts
+                        .min(levers.without_jobs(&workload.components));
+                }
                 let known = all.entry(Some(workload.uid)).or_insert(promised);
                 known.watts = known.watts.max(promised.watts);
             }
@@ -239,11 +262,8 @@ impl Power {
             let mut others = self.draws();
             others.remove(&Some(workload.uid));
             let mut new = levers.draw_of(workload, needs);
-            let excess = self.excesses.lock().get(&workload.uid).copied();
-            let is_same = |excess: &Excess| excess.0 == levers.watts_of(&workload.components, None);
-            new.watts = excess
-                .filter(is_same)
-                .map_or(new.watts, |excess| new.watts.max(excess.1));
+            let described = || levers.watts_of(&workload.components, None);
+            new.watts = new.watts.max(self.last_draw(workload.uid, described));
             (limit, others, new)
         });
         move |gone| {
@@ -280,35 +300,22 @@ impl Power {
     /// Notes what an application draws that has to leave.
     pub(super) fn note_leaver(&self, workload: &Workload, watts: f64) {
         let described = self.levers.lock().watts_of(&workload.components, None);
-        let (mut all, now) = (self.excesses.lock(), now());
-        all.retain(|_, (.., at)| now < at.plus_millis(REMEMBERED_MS));
-        all.extend((watts > described + 0.5).then_some((workload.uid, (described, watts, now))));
+        if watts > described + 0.5 {
+            self.note_draw(workload.uid, described, watts);
+        }
     }
 
-    /// The pods that the limit leaves a Job which was admitted with fewer than it has.
-    pub(super) fn width_of(&self, uid: AppUid, manifests: &[Value]) -> Option<u64> {
-        let (levers, needs) = (self.levers.lock().clone(), needs_of(manifests).ok()?);
-        (runs_once(&needs) && needs.resources.pods > 1).then_some(())?;
-        let end = end_of(now(), known_duration(manifests));
-        let limit = levers.limit.as_ref()?.lowest(now(), end);
-        let (whole, _turn) = (levers.watts_of(manifests, None), self.granting.lock());
-        let mut others = self.draws();
-        others.remove(&Some(uid));
-        let left = match self.is_measured() {
-            true => (limit - others.values().map(|one| one.watts).sum::<f64>()).max(0.0),
-            false => 0.0,
-        };
-        let mut narrowed = self.narrowed.lock();
-        (whole > left + 0.5 || narrowed.contains_key(&uid)).then_some(())?;
-        let each = whole / needs.resources.pods as f64;
-        let pods = ((left / each) as u64).min(needs.resources.pods);
-        let grant = (pods.max(1) as f64 * each, now());
-        let known = narrowed.entry(uid).or_insert(grant);
-        if grant.0 > known.0 {
-            *known = grant;
-        }
-        let width = needs.width_within(&Resources { pods, ..UNLIMITED });
-        width.map(|width| width.max(1))
+    fn note_draw(&self, uid: AppUid, described: f64, watts: f64) {
+        let (mut all, now) = (self.excesses.lock(), now());
+        all.retain(|_, (.., at)| now < at.plus_millis(REMEMBERED_MS));
+        all.insert(uid, (described, watts, now));
+    }
+
+    /// The watts that were noted. Zero if the manifests describe other watts by now.
+    fn last_draw(&self, uid: AppUid, described: impl FnOnce() -> f64) -> f64 {
+        let excess = self.excesses.lock().get(&uid).copied();
+        let excess = excess.filter(|excess| excess.0 == described());
+        excess.map_or(0.0, |excess| excess.1)
     }
 
     /// Whether the pods of a backend have been read since the start.
@@ -322,38 +329,6 @@ impl Power {
         narrowed.retain(|uid, _| ledger.app_of(uid).is_some());
         let apps = Vec::from_iter(narrowed.keys().filter_map(|uid| ledger.app_of(uid)));
         self.context.queue.extend(apps);
-    }
-
-    /// Lets a Job of an application at a backend start, unless the limit is against that.
-    pub(super) fn start_job(&self, backend: &SiteBackend, uid: AppUid, job: &Value) -> bool {
-        let levers = self.levers.lock().clone();
-        let Some(limit) = &levers.limit else {
-            return true;
-        };
-        if !self.is_measured() {
-            return false;
-        }
-        let manifests = std::slice::from_ref(job);
-        let mut needs = needs_of(manifests).unwrap_or_default();
-        if self.narrowed.lock().contains_key(&uid) {
-            needs.take_turns(|_| false);
-        }
-        let new = Draw {
-            watts: levers.watts_of(manifests, Some(&needs.resources)),
-            until: end_of(now(), Timing::of(job).and_then(|one| one.duration)),
-        };
-        let mut all = self.draws();
-        let mut drawn = self.drawn.lock();
-        let own = drawn.entry(backend.name.clone()).or_default();
-        // The promise to its application is for this Job, too.
-        all.insert(Some(uid), own.get(&Some(uid)).copied().unwrap_or_default());
-        let starts = objection(limit, &Vec::from_iter(all.into_values()), new, now()).is_none();
-        if starts {
-            own.entry(Some(uid))
-                .or_insert(Draw { watts: 0.0, ..new })
-                .watts += new.watts;
-        }
-        starts
     }
 
     /// The metrics for the site's report.

@@ -124,13 +124,15 @@ impl Surroundings<'_> {
             Payer::Job(uid, job) => (self.history(uid, &app, &object), Some(job.waited)),
             Payer::Pool(waited) => (Some(Resident::default()), Some(waited)),
         };
+        let is_deleted = object.is_null() || !object["metadata"]["deletionTimestamp"].is_null();
         let resident = Resident {
             // Without its policy, nothing may count as saved.
             allowed: match object.is_null() {
                 true => Some(vec![self.place.to_owned()]),
                 false => allowed_places(&policy, &needs, self.sites, self.place),
             },
-            has_left: history.is_none(),
+            // An application may be deleted between its move and the next sample.
+            has_left: history.is_none() && !is_deleted,
             waited: waited.unwrap_or(0),
             of_jobs: waited.is_some(),
             ..history.unwrap_or_default()

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use krake_agent::power::jobs::is_stoppable;
 use krake_agent::power::{Tenant, Way, shed};
 use krake_agent::queue::Resident;
 use krake_driver::Workload;
@@ -13,13 +14,15 @@ use krake_model::decision::Target;
 use krake_model::transfer::Motive;
 use krake_model::{AppKey, AppUid, Resources};
 use krake_node_catalog::level::Feature;
-use krake_placement::queue::Call;
+use krake_placement::queue::{Call, priority_in};
 use krake_workload::needs::needs_of;
+use serde_json::Value;
 use tokio::time::{Instant, sleep};
-use tracing::info;
+use tracing::{info, warn};
 
 use super::Capacity;
 use crate::agent::SiteBackend;
+use crate::agent::power::JobDraw;
 
 /// The time between two checks of the limit.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -116,25 +119,44 @@ impl Capacity {
         })
     }
 
-    /// The calls that bring the site down to its limit.
-    fn calls_for(&self, limit: f64) -> Vec<(AppKey, Call)> {
-        let draws = self.power.drawn();
+    /// The preemptible Jobs that stay with their namespace and have pods, with their manifests.
+    fn stoppable<'a>(
+        &self,
+        residents: &'a BTreeMap<AppUid, Arc<Resident>>,
+    ) -> BTreeMap<AppUid, (JobDraw, &'a Value)> {
+        let all = self.power.job_draws().into_iter().filter_map(|(id, job)| {
+            let mut manifests = residents.get(&job.uid)?.workload.components.iter();
+            let manifest =
+                manifests.find(|one| one["metadata"]["name"] == job.name && is_stoppable(one))?;
+            Some((id, (job, manifest)))
+        });
+        let is_allowed = Feature::Batches.is_allowed(&self.context.federation.catalog);
+        all.filter(|_| is_allowed).collect()
+    }
+
+    /// The calls to owners that bring the site down to its limit, and the Jobs that it stops itself.
+    fn calls_for(&self, limit: f64) -> (Vec<(AppKey, Call)>, Vec<JobDraw>) {
+        let mut draws = self.power.drawn();
         if draws.values().map(|one| one.watts).sum::<f64>() <= limit {
             *self.shed.lock() = Shed::default();
-            return Vec::new();
+            return Default::default();
         }
         let Shed {
             mut asked,
             mut retried,
             ..
         } = std::mem::take(&mut *self.shed.lock());
-        asked.retain(|uid, _| draws.contains_key(&Some(*uid)));
         let residents = self
             .context
             .backends
             .iter()
             .flat_map(|one| self.residents(one));
         let residents = BTreeMap::from_iter(residents.map(|one| (one.workload.uid, one)));
+        let jobs = self.stoppable(&residents);
+        asked.retain(|uid, _| draws.contains_key(&Some(*uid)) || jobs.contains_key(uid));
+        for (job, _) in jobs.values() {
+            (draws.entry(Some(job.uid))).and_modify(|own| own.watts -= job.watts);
+        }
         let tenants = residents.iter().filter_map(|(uid, one)| {
             Some(Tenant {
                 uid: *uid,
@@ -143,9 +165,30 @@ impl Capacity {
                 way: self.way_of(one, asked.get(uid).map(|(_, last)| last.elapsed()))?,
             })
         });
-        let tenants = Vec::from_iter(tenants);
+        let running = jobs.iter().filter(|(id, _)| !asked.contains_key(id));
+        let running = running.map(|(id, (job, manifest))| Tenant {
+            uid: *id,
+            namespace: residents[&job.uid].workload.app.namespace.clone(),
+            watts: job.watts,
+            way: Way::Stops(priority_in(manifest).unwrap_or(0), job.since),
+        });
+        let tenants = Vec::from_iter(tenants.chain(running));
         let unowned = draws.get(&None).map_or(0.0, |draw| draw.watts);
         let (gone, mut calls) = (shed(limit - unowned, &tenants), Vec::new());
+        let mut stops = Vec::new();
+        for (id, (job, manifest)) in &jobs {
+            let is_due = match asked.get(id) {
+                Some((_, last)) => last.elapsed() >= ANSWER_TIME,
+                None => gone.iter().any(|one| one.uid == *id),
+            };
+            if is_due {
+                let now = Instant::now();
+                if asked.insert(*id, (now, now)).is_none() {
+                    self.power.note_stopped(job, manifest);
+                }
+                stops.push(job.clone());
+            }
+        }
         for one in &gone {
             let Some(assigned) = self.context.ledger.head(&one.uid) else {
                 continue;
@@ -159,9 +202,9 @@ impl Capacity {
                 Way::Moves | Way::Stays => (assigned.app, Call::Shed),
             });
         }
-        let staying = tenants
-            .iter()
-            .filter(|one| gone.iter().all(|gone| gone.uid != one.uid));
+        let staying = tenants.iter().filter(|one| {
+            !jobs.contains_key(&one.uid) && gone.iter().all(|gone| gone.uid != one.uid)
+        });
         // Only its owner can stop a Job, and the site may be cut off from that.
         let unstopped = asked.iter().filter_map(|(uid, (first, _))| {
             let way = self.way_of(residents.get(uid)?, None)?;
@@ -176,7 +219,7 @@ impl Capacity {
         });
         let mut rest =
             Vec::from_iter(rest.chain([("pods without an application".to_owned(), unowned)]));
-        rest.retain(|(_, watts)| *watts > 0.0);
+        rest.retain(|(_, watts)| *watts > 0.01);
         rest.sort_by(|one, other| other.1.total_cmp(&one.1));
         let is_above = rest.iter().map(|(_, watts)| watts).sum::<f64>() > limit + 0.5;
         if is_above && retried.is_none_or(|at| at.elapsed() >= RETRY) {
@@ -189,7 +232,20 @@ impl Capacity {
             retried,
             rest: is_above.then_some((limit, rest)),
         };
-        calls
+        (calls, stops)
+    }
+
+    async fn stop(self: Arc<Self>, job: JobDraw) {
+        let Some(backend) = self.context.backend(&job.backend) else {
+            return;
+        };
+        match backend.driver.stop_job(job.uid, &job.name).await {
+            Ok(()) => info!(
+                job = job.name,
+                "stopped, because the site is above its power limit"
+            ),
+            Err(error) => warn!(job = job.name, %error, "a preemptible Job could not be stopped"),
+        }
     }
 
     /// Checks the limit until the process ends.
@@ -200,13 +256,18 @@ impl Capacity {
                 continue;
             };
             self.power.widen();
-            for (app, call) in self.calls_for(limit) {
+            let (calls, stops) = self.calls_for(limit);
+            let tasks = &self.context.federation.catalog.tasks;
+            for job in stops {
+                tasks.spawn_once("shedding::stop", Arc::clone(&self).stop(job));
+            }
+            for (app, call) in calls {
                 info!(%app, limit, "asked to leave, because the site is above its power limit");
                 let capacity = Arc::clone(&self);
                 let call = async move {
                     capacity.call(&app, call).await;
                 };
-                (self.context.federation.catalog.tasks).spawn_once("shedding::call", call);
+                tasks.spawn_once("shedding::call", call);
             }
         }
     }

@@ -58,8 +58,8 @@ impl Inner {
         leave_to_platform(api, &object, &mut manifest).await?;
         encode_texts(&object, &mut manifest);
         keep_ignored(api, &object, &mut manifest).await?;
-        hold((workload, written), api, &object, &mut manifest).await?;
         narrow(workload, api, &object, &mut manifest).await?;
+        hold((workload, written), api, &object, &mut manifest).await?;
         number_pods(&mut manifest, workload.exclusive);
         self.fit_for_movers(workload, &mut manifest, api, namespace)
             .await?;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use krake_agent::machine::Machine;
 use krake_agent::power::jobs::is_stoppable;
 use krake_agent::power::{Tenant, Way, shed};
 use krake_agent::queue::Resident;
@@ -246,6 +247,8 @@ impl Capacity {
             ),
             Err(error) => warn!(job = job.name, %error, "a preemptible Job could not be stopped"),
         }
+        // Only a Job that waits can get fewer pods.
+        backend.machine(job.uid, Machine::restart);
     }
 
     /// Checks the limit until the process ends.

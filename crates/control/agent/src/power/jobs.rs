@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use krake_model::Timestamp;
 use krake_model::jobs::PREEMPTIBLE;
 use krake_workload::hooks::HOOK;
 use krake_workload::jobs::{DURATION, JOB, is_queued};
@@ -11,6 +12,8 @@ use serde_json::Value;
 
 /// The most Jobs of one rollout, such as migrations. More are a sweep.
 const OF_ROLLOUT_MAX: usize = 4;
+/// For how many milliseconds Jobs may follow their rollout. The choice for a Job can take 10 s.
+const FOLLOWS_WITHIN_MS: i64 = 15_000;
 const RELEASE: &str = "meta.helm.sh/release-name";
 
 fn annotation<'a>(manifest: &'a Value, key: &str) -> &'a Value {
@@ -19,7 +22,7 @@ fn annotation<'a>(manifest: &'a Value, key: &str) -> &'a Value {
 
 /// The UID of a plain Job that the site may suspend. Helm waits for a hook, and Kueue suspends its
 /// Jobs itself.
-pub fn suspendable(manifest: &Value) -> Option<&str> {
+fn suspendable(manifest: &Value) -> Option<&str> {
     let is_own = annotation(manifest, HOOK).is_null() && !is_queued(manifest);
     Some(
         origin(manifest)
@@ -33,27 +36,51 @@ pub fn is_stoppable(manifest: &Value) -> bool {
     annotation(manifest, PREEMPTIBLE) == "true" && suspendable(manifest).is_some()
 }
 
-/// The UIDs of the new Jobs that a rollout may need. They come with new pods of a workload, or
-/// belong to the Helm release of one. `before` is empty for a new copy.
-pub fn of_rollout(before: &[Value], after: &[Value]) -> Vec<String> {
-    let workloads = Vec::from_iter(after.iter().filter(|one| one["apiVersion"] == "apps/v1"));
-    let is_changed = |new: &&Value| {
-        let is_same = |old: &Value| old["spec"]["template"] == new["spec"]["template"];
-        !before.is_empty() && !before.iter().any(is_same)
-    };
-    let rolls_out = workloads.iter().any(is_changed);
-    let is_needed = |job: &&Value| {
-        let release = annotation(job, RELEASE);
-        let shares = |one: &&Value| release.is_string() && annotation(one, RELEASE) == release;
-        let is_batch = is_stoppable(job) || annotation(job, DURATION).is_string();
-        !is_batch && (rolls_out || workloads.iter().any(shares))
-    };
-    let known = BTreeSet::from_iter(before.iter().filter_map(suspendable));
-    let new = after.iter().filter(is_needed).filter_map(suspendable);
-    let new = Vec::from_iter(new.filter(|uid| !known.contains(uid)).map(str::to_owned));
-    match new.len() > OF_ROLLOUT_MAX {
-        true => Vec::new(),
-        false => new,
+/// The Jobs of a copy that its rollouts may need, so that the limit does not hold them back.
+#[derive(Debug, Default)]
+pub struct Rollouts {
+    /// Their UIDs.
+    jobs: BTreeSet<String>,
+    /// Until when more may follow the last change of a pod template, and how many.
+    open: (Timestamp, usize),
+}
+
+impl Rollouts {
+    /// Notes the new Jobs that follow a changed pod template, or belong to the Helm release of a
+    /// workload. `before` is empty for a new copy.
+    pub fn note(&mut self, before: &[Value], after: &[Value], now: Timestamp) {
+        let workloads = Vec::from_iter(after.iter().filter(|one| one["apiVersion"] == "apps/v1"));
+        let is_changed = |new: &&Value| {
+            let is_same = |old: &Value| old["spec"]["template"] == new["spec"]["template"];
+            !before.is_empty() && !before.iter().any(is_same)
+        };
+        if workloads.iter().any(is_changed) {
+            self.open = (now.plus_millis(FOLLOWS_WITHIN_MS), OF_ROLLOUT_MAX);
+        }
+        let present = BTreeSet::from_iter(after.iter().filter_map(suspendable));
+        self.jobs.retain(|uid| present.contains(uid.as_str()));
+        let known = BTreeSet::from_iter(before.iter().filter_map(suspendable));
+        let new = after.iter().filter_map(|job| {
+            let is_batch = is_stoppable(job) || annotation(job, DURATION).is_string();
+            let uid = suspendable(job).filter(|uid| !is_batch && !known.contains(uid))?;
+            let release = annotation(job, RELEASE);
+            let shares = |one: &&Value| release.is_string() && annotation(one, RELEASE) == release;
+            Some((uid.to_owned(), workloads.iter().any(shares)))
+        });
+        let (of_releases, others): (Vec<_>, Vec<_>) = new.partition(|(_, shares)| *shares);
+        if of_releases.len() <= OF_ROLLOUT_MAX {
+            self.jobs.extend(of_releases.into_iter().map(|one| one.0));
+        }
+        let (until, left) = &mut self.open;
+        if now < *until && others.len() <= *left {
+            *left -= others.len();
+            self.jobs.extend(others.into_iter().map(|one| one.0));
+        }
+    }
+
+    /// Whether a Job must wait until the limit allows its start.
+    pub fn holds(&self, job: &Value) -> bool {
+        suspendable(job).is_some_and(|uid| !self.jobs.contains(uid))
     }
 }
 
@@ -90,13 +117,25 @@ mod tests {
                 job("preemptible", (PREEMPTIBLE, "true")),
             ]
         };
-        assert_eq!(of_rollout(&before, &after(1)), ["chart"]);
-        assert_eq!(of_rollout(&[], &after(1)), ["chart"]);
+        let noted = |steps: &[(&[Value], i64)]| {
+            let mut rollouts = Rollouts::default();
+            for pair in steps.windows(2) {
+                let now = Timestamp::from_millis(pair[1].1 * 1000);
+                rollouts.note(pair[0].0, pair[1].0, now);
+            }
+            Vec::from_iter(rollouts.jobs)
+        };
+        let (all, rolled) = (["chart", "new", "other-chart"], [web(2), job("old", bare)]);
+        assert_eq!(noted(&[(&before, 0), (&after(1), 1)]), ["chart"]);
+        assert_eq!(noted(&[(&[], 0), (&after(1), 1)]), ["chart"]);
+        assert_eq!(noted(&[(&before, 0), (&after(2), 1)]), all);
+        assert_eq!(noted(&[(&before, 0), (&rolled, 1), (&after(2), 11)]), all);
         assert_eq!(
-            of_rollout(&before, &after(2)),
-            ["new", "chart", "other-chart"]
+            noted(&[(&before, 0), (&rolled, 1), (&after(2), 16)]),
+            ["chart"]
         );
-        let sweep = [&after(2)[..], &[job("x", bare), job("y", bare)]].concat();
-        assert!(of_rollout(&before, &sweep).is_empty());
+        let sweep = [&after(2)[..], &["x", "y", "z"].map(|uid| job(uid, bare))].concat();
+        assert_eq!(noted(&[(&before, 0), (&sweep, 1)]), ["chart"]);
+        assert_eq!(noted(&[(&before, 0), (&after(2), 1), (&sweep, 2)]), all);
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use krake_agent::jobs::Planner;
 use krake_agent::machine::PAUSE_MIN;
 use krake_agent::orders::Run;
-use krake_agent::power::jobs::{of_rollout, suspendable};
+use krake_agent::power::jobs::Rollouts;
 use krake_driver::{Observed, TimedJob};
 use krake_model::AppUid;
 use krake_model::application::Assignment;
@@ -61,8 +61,7 @@ part! {
         state {
             /// Those of each copy that run now.
             running: Mutex<BTreeMap<CopyKey, Vec<TimedJob>>>,
-            /// The UIDs of the plain Jobs of each copy that the power limit does not hold back.
-            of_rollouts: Mutex<BTreeMap<CopyKey, BTreeSet<String>>>,
+            rollouts: Mutex<BTreeMap<CopyKey, Rollouts>>,
         }
     }
 }
@@ -83,22 +82,25 @@ impl Jobs {
             return;
         }
         let before = obeyed.filter(|one| !one.delete);
-        let new = of_rollout(before.map_or(&[], |one| &one.manifests), &next.manifests);
-        let present = BTreeSet::from_iter(next.manifests.iter().filter_map(suspendable));
-        let mut all = self.of_rollouts.lock();
+        let mut all = self.rollouts.lock();
         let own = all.entry((next.uid, next.backend.clone())).or_default();
-        own.retain(|uid| present.contains(uid.as_str()));
-        own.extend(new);
+        own.note(
+            before.map_or(&[], |one| &one.manifests),
+            &next.manifests,
+            now(),
+        );
     }
 
     /// The names of the Jobs that must not start before the power limit allows it.
     pub(super) fn held(&self, assignment: &Assignment) -> BTreeSet<String> {
-        let (all, is_limited) = (self.of_rollouts.lock(), self.is_limited(assignment));
-        let exempt = all.get(&(assignment.uid, assignment.backend.clone()));
-        let jobs = assignment.manifests.iter().filter(|_| is_limited);
-        let held = jobs.filter(|job| {
-            suspendable(job).is_some_and(|uid| exempt.is_none_or(|all| !all.contains(uid)))
-        });
+        if !self.is_limited(assignment) {
+            return BTreeSet::new();
+        }
+        let mut all = self.rollouts.lock();
+        let own = all
+            .entry((assignment.uid, assignment.backend.clone()))
+            .or_default();
+        let held = assignment.manifests.iter().filter(|job| own.holds(job));
         let names = held.filter_map(|job| job["metadata"]["name"].as_str());
         names.map(str::to_owned).collect()
     }
@@ -229,6 +231,6 @@ impl Jobs {
     /// Forgets the Jobs of a copy that is gone.
     pub(super) fn forget_jobs(&self, key: &CopyKey) {
         self.running.lock().remove(key);
-        self.of_rollouts.lock().remove(key);
+        self.rollouts.lock().remove(key);
     }
 }

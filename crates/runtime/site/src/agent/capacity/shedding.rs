@@ -288,7 +288,7 @@ impl Capacity {
         named.extend((rest.len() > NAMED_MAX).then(|| format!("{} more", rest.len() - NAMED_MAX)));
         Some((
             format!(
-                "{site} draws {sum:.0} W, above its power limit of {limit:.0} W. These neither stop nor move: {}",
+                "{site} draws {sum:.1} W, above its power limit of {limit:.0} W. These neither stop nor move: {}",
                 named.join(", ")
             ),
             "raise the limit, or ask their users to move or stop them; one without data also stays if no other site has capacity or power for it".to_owned(),

@@ -41,6 +41,23 @@ fn the_jobs_of_a_cron_job_and_their_failures_are_seen() {
         "spec": {"schedule": "* * * * *", "jobTemplate": {
             "metadata": {"labels": {"run": "patient"}}, "spec": {"template": {"spec": pod}}}}})),
     );
+    net.run(&["chaos", "metric", "dresden", "power_limit=1"]);
+    shows(node, "get sites -o yaml", &["power.limit"]);
+    let mut timed = pod;
+    timed["containers"][0]["resources"] = json!({"requests": {"cpu": "500m"}});
+    succeeded(
+        &node.kubectl_apply(&json!({"apiVersion": "batch/v1", "kind": "CronJob",
+        "metadata": {"name": "timed", "annotations": {"krake.dev/duration": "10s"}},
+        "spec": {"schedule": "* * * * *", "concurrencyPolicy": "Forbid", "jobTemplate": {
+            "metadata": {"labels": {"run": "timed"}}, "spec": {"template": {"spec": timed}}}}})),
+    );
+    shows(
+        node,
+        "get applications -o yaml",
+        &["name: timed-", "held: true"],
+    );
+    net.run(&["chaos", "metric", "dresden", "power_limit=1000"]);
+    shows(node, "get jobs -l run=timed", &["Complete"]);
     let [good, bad] = [("backup", "Complete"), ("broken", "Failed")].map(|(name, end)| {
         let table = shows(
             node,

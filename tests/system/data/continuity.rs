@@ -119,6 +119,74 @@ fn plain_jobs_end_before_the_stop_or_start_after_the_move(net: &Testnet) {
     assert_eq!(in_store(app, OTHER, "cat /data/log"), "migrate\nlate\n");
 }
 
+#[test]
+fn under_a_power_limit_a_move_loses_no_completion_and_blocks_no_migration() {
+    let _alone = MACHINE.lock();
+    let net = &Testnet::small(&["--kube=containers", "--sites=3", "--gateways"]);
+    let app = &App {
+        net,
+        namespace: "lab",
+        name: "objects",
+    };
+    let apply = |mut object: Value| {
+        object["metadata"]["namespace"] = app.namespace.into();
+        succeeded(&node(net).apply(&object));
+    };
+    let limit = |site: &str, watts: f64| {
+        net.run(&["chaos", "metric", site, &format!("power_limit={watts}")]);
+        wait_for("the site has the limit", SOON, || {
+            let shown = node(net).get(&["sites", site])?;
+            (shown["status"]["metrics"]["power.limit"] == watts).then_some(())
+        });
+    };
+    // About 2.5 W.
+    let heavy = |name: &str, script: &str| {
+        let mut job = job(name, &format!("{script} echo {name} >> /data/log"));
+        job["spec"]["template"]["spec"]["containers"][0]["resources"] =
+            json!({"requests": {"cpu": "500m"}});
+        job
+    };
+    let until_held = |name: &str| {
+        app.until(&format!("holds {name}"), |status| {
+            let mut jobs = status["jobs"].as_array().into_iter().flatten();
+            jobs.any(|job| job["name"] == name && job["held"] == true)
+        });
+    };
+    limit(FIRST, 100.0);
+    apply(
+        json!({"apiVersion": "krake.dev/v1", "kind": "Application", "metadata": {"name": app.name},
+        "spec": {"source": {"namespace": {}}, "placement": {"home": [FIRST]}}}),
+    );
+    apply(claim());
+    apply(deployment("store", "cd /data; sleep inf"));
+    let second_waits = "while [ -e /data/log ] && [ ! -e /data/go ]; do sleep 1; done;";
+    let mut sweep = heavy("sweep", second_waits);
+    sweep["metadata"]["annotations"] = json!({"krake.dev/preemptible": "true"});
+    sweep["spec"]["completions"] = 2.into();
+    apply(sweep);
+    wait_for("the sweep has a completion", SOON, || {
+        (node(net).get(&["jobs", "sweep", "-n", "lab"])?["status"]["succeeded"] == 1).then_some(())
+    });
+    limit(FIRST, 2.0);
+    until_held("sweep");
+    apply(heavy("batch", ""));
+    until_held("batch");
+
+    let line = format!("move lab/objects --to {OTHER} --copy-data");
+    succeeded(&ctl(net, &line));
+    app.until("waits for the stopped Job", |status| {
+        says(status, "the stop waits for Job/sweep")
+    });
+    limit(OTHER, 2.0);
+    in_store(app, FIRST, "touch /data/go");
+    apply(heavy("migrate", ""));
+    limit(FIRST, 100.0);
+    app.runs_only_at(OTHER);
+    until_held("batch");
+    let log = in_store(app, OTHER, "cat /data/log");
+    assert_eq!(log, "sweep\nsweep\nmigrate\n");
+}
+
 /// A store that refuses the data of a newer version, a Job that loads its first row, and a worker.
 fn shop(version: u32, worker: &str) -> String {
     let store = format!(

@@ -163,6 +163,8 @@ fn the_report_agrees_with_the_pods_across_a_move_and_a_crash() {
         running(&runs, "paris").is_empty()
     });
     net.run(&["chaos", "restart", "paris"]);
+    // A node sends its first report when its cluster has answered, and takes no move before that.
+    steer(&net, "paris", "limit", 1000.0);
     succeeded(&ctl(&net, "move web --to paris --wait"));
     runs_only_at(&net, "web", "paris");
     node(&net).delete(&["applications", "web"]);
@@ -415,4 +417,47 @@ fn doctor_names_a_job_that_a_site_without_a_quorum_cannot_stop() {
     });
     net.run(&["chaos", "heal"]);
     until("it stops", || running(&runs, "stockholm").is_empty());
+}
+
+#[test]
+fn the_jobs_of_a_new_revision_wait_for_the_limit() {
+    let net = Testnet::small(&["--sites", "1"]);
+    let runs = Runs::record(&net);
+    let apply = |count: usize| {
+        let jobs = (0..count).map(|at| job("lab", &format!("a-{at}"), CPU_MILLIS, LONG));
+        succeeded(
+            &node(&net).apply(&json!({"apiVersion": "krake.dev/v1", "kind": "Application",
+            "metadata": {"name": "sweep", "namespace": "lab"},
+            "spec": {"source": {"manifests": Vec::from_iter(jobs)}}})),
+        );
+    };
+    steer(&net, "dresden", "limit", 50.0);
+    apply(1);
+    until("one Job runs", || jobs_with_pods(&runs) == ["a-0"]);
+    apply(3);
+    until("one Job waits", || {
+        let why = String::from_utf8(ctl(&net, "why lab/sweep").stdout).unwrap();
+        why.contains("power limit") && jobs_with_pods(&runs).len() == 2
+    });
+    steer(&net, "dresden", "limit", 70.0);
+    until("all run", || jobs_with_pods(&runs).len() == 3);
+    assert_eq!(runs.all().len(), 3);
+}
+
+#[test]
+fn a_move_counts_although_its_application_is_deleted_before_the_next_sample() {
+    // A site samples its pods every 5 s.
+    let settings = ["--set=testnet.hour=20m", "--set=defaults.overlap=1s"];
+    let net = Testnet::small(&[&["--sites", "2"], &settings[..]].concat());
+    let total = || {
+        let report = serde_json::from_slice::<Value>(&ctl(&net, "report -o json").stdout);
+        report.unwrap_or_default()["total"].take()
+    };
+    succeeded(&node(&net).apply(&service("web", &json!({}))));
+    runs_only_at(&net, "web", "stockholm");
+    succeeded(&ctl(&net, "move web --to dresden --wait"));
+    node(&net).delete(&["applications", "web"]);
+    wait_for("the report has the move", 2 * SOON, || {
+        (total()["moves"] == 1).then_some(())
+    });
 }

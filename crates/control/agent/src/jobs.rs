@@ -116,11 +116,11 @@ impl Planner<'_> {
     /// The Jobs that have to be started now, and all that the owner is told of.
     ///
     /// `is_allowed` gets each Job that is due with its manifest, by priority and age. It says
-    /// whether the power limit lets the Job start. While `is_moving`, no Job starts.
+    /// whether the power limit lets the Job start. One that `is_deferred` waits for a move instead.
     pub fn plan_all(
         &self,
         jobs: &[TimedJob],
-        is_moving: bool,
+        is_deferred: impl Fn(&TimedJob) -> bool,
         mut is_allowed: impl FnMut(&TimedJob, &Value) -> bool,
     ) -> (Vec<JobStatus>, Vec<JobStatus>) {
         let manifests = self.assignment.manifests.iter();
@@ -138,8 +138,9 @@ impl Planner<'_> {
                 JobState::Waiting => {
                     let mut plan = self.plan(job, manifest.copied());
                     if plan.state == JobState::Started {
-                        plan.held = !is_moving && !manifest.is_none_or(|one| is_allowed(job, one));
-                        if plan.held || is_moving {
+                        let waits = is_deferred(job);
+                        plan.held = !waits && !manifest.is_none_or(|one| is_allowed(job, one));
+                        if plan.held || waits {
                             plan = self.postponed(plan);
                         } else {
                             due.push(plan.clone());

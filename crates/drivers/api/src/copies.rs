@@ -40,7 +40,8 @@ pub struct Workload {
     pub is_copied: bool,
     /// Whether new Jobs that may wait are held back until [`Copies::start_job`].
     pub holds_jobs: bool,
-    /// The names of further Jobs that are held back when they are new or resumed.
+    /// Further Jobs that are held back when they are new or resumed, and CronJobs whose runs are.
+    /// Each has its kind and name, such as `Job/train`.
     pub held_jobs: BTreeSet<String>,
     /// Whether its CronJobs are suspended, because a move waits for the Jobs that run.
     pub holds_runs: bool,

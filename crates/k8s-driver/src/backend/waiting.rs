@@ -12,8 +12,8 @@ use krake_driver::{BackendError, DependentKind, TimedJob, Workload};
 use krake_model::jobs::{JobState, JobStatus};
 use krake_model::{AppUid, Timestamp};
 use krake_workload::jobs::{Timing, is_passive, is_suspended_by_user};
-use krake_workload::list;
 use krake_workload::shipped::has_ended_as;
+use krake_workload::{list, title};
 use kube::api::{Api, DynamicObject, ListParams, Patch, PatchParams};
 use serde::Deserialize as _;
 use serde_json::{Value, json};
@@ -147,7 +147,7 @@ pub(super) async fn hold(
     if workload.holds_runs && object.kind == "CronJob" && manifest["spec"].is_object() {
         manifest["spec"]["suspend"] = true.into();
     }
-    let is_held = object.kind == "Job" && workload.held_jobs.contains(&object.name);
+    let is_held = workload.held_jobs.contains(&title(written));
     let may_wait = workload.holds_jobs && Timing::of(written).is_some();
     if !(is_held || may_wait) || is_suspended_by_user(written) {
         return Ok(());
@@ -205,7 +205,7 @@ impl Inner {
             let runs = &mut known.runs;
             runs.retain(|known, _| crons.iter().any(|(_, cron)| uid(cron) == known));
             crons.retain(|(_, cron)| {
-                let may_wait = Timing::of_job(cron).is_some();
+                let may_wait = is_waiting(&cron["spec"]["jobTemplate"]);
                 match runs.get(uid(cron)) {
                     None => may_wait || !list(&cron["status"], "active").is_empty(),
                     Some(listed) => {

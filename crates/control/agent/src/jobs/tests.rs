@@ -55,7 +55,7 @@ fn plan(manifest: Value, job: TimedJob, orders: &JobOrders, now: i64) -> (usize,
         definitions: &Definitions::default(),
         now: hour(now),
     };
-    let (due, all) = planner.plan_all(&[job], false, |_, _| true);
+    let (due, all) = planner.plan_all(&[job], |_| false, |_, _| true);
     (due.len(), all)
 }
 
@@ -145,7 +145,7 @@ fn the_limit_admits_jobs_by_priority_and_age_and_the_others_keep_their_status() 
             now: hour(now),
         };
         let mut places = 0..places;
-        planner.plan_all(&jobs, false, |_, _| places.next().is_some())
+        planner.plan_all(&jobs, |_| false, |_, _| places.next().is_some())
     };
     let (due, all) = plan(3, 2);
     let due = Vec::from_iter(due.iter().map(|job| job.name.as_str()));

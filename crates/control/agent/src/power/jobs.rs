@@ -1,14 +1,18 @@
-//! Which Jobs obey a power limit although they stay with their namespace.
+//! Which Jobs obey a power limit although their application is assigned already.
 
 use std::collections::BTreeSet;
 
 use krake_model::Timestamp;
-use krake_model::jobs::PREEMPTIBLE;
+use krake_model::application::Assignment;
+use krake_model::jobs::{JobState, PREEMPTIBLE};
+use krake_model::plain::APP;
 use krake_workload::hooks::HOOK;
-use krake_workload::jobs::{DURATION, JOB, is_queued};
-use krake_workload::needs::kind_of;
+use krake_workload::jobs::{DURATION, JOB, is_queued, is_suspended_by_user, runs_once};
+use krake_workload::needs::{kind_of, needs_of};
 use krake_workload::shipped::origin;
 use serde_json::Value;
+
+use crate::orders::Run;
 
 /// The most Jobs of one rollout, such as migrations. More are a sweep.
 const OF_ROLLOUT_MAX: usize = 4;
@@ -20,15 +24,26 @@ fn annotation<'a>(manifest: &'a Value, key: &str) -> &'a Value {
     &manifest["metadata"]["annotations"][key]
 }
 
-/// The UID of a plain Job that the site may suspend. Helm waits for a hook, and Kueue suspends its
+/// Whether this is a Job that the site may suspend. Helm waits for a hook, and Kueue suspends its
 /// Jobs itself.
+fn is_suspendable(manifest: &Value) -> bool {
+    kind_of(manifest) == JOB && !is_hook(manifest) && !is_queued(manifest)
+}
+
+fn is_hook(manifest: &Value) -> bool {
+    !annotation(manifest, HOOK).is_null()
+}
+
+/// Whether this is a CronJob whose runs must not run into a lower limit.
+pub fn has_timed_runs(manifest: &Value) -> bool {
+    manifest["kind"] == "CronJob"
+        && annotation(manifest, DURATION).is_string()
+        && !is_hook(manifest)
+}
+
+/// The UID of such a Job, if it is a plain one.
 fn suspendable(manifest: &Value) -> Option<&str> {
-    let is_own = annotation(manifest, HOOK).is_null() && !is_queued(manifest);
-    Some(
-        origin(manifest)
-            .filter(|_| kind_of(manifest) == JOB && is_own)?
-            .0,
-    )
+    Some(origin(manifest).filter(|_| is_suspendable(manifest))?.0)
 }
 
 /// Whether the site may stop this Job.
@@ -43,12 +58,20 @@ pub struct Rollouts {
     jobs: BTreeSet<String>,
     /// Until when more may follow the last change of a pod template, and how many.
     open: (Timestamp, usize),
+    /// Whether a move with data has kept new Jobs from the last assignment.
+    was_moving: bool,
+    /// The generation with which the copy came to the site, if this process has seen that.
+    first: i64,
 }
 
 impl Rollouts {
-    /// Notes the new Jobs that follow a changed pod template, or belong to the Helm release of a
-    /// workload. `before` is empty for a new copy.
-    pub fn note(&mut self, before: &[Value], after: &[Value], now: Timestamp) {
+    /// Notes the new Jobs that follow a changed pod template, belong to the Helm release of a
+    /// workload, or were submitted during a move with data. `before` is empty for a new copy.
+    pub fn note(&mut self, before: &[Value], run: &Run, now: Timestamp) {
+        if before.is_empty() {
+            self.first = run.assignment.generation;
+        }
+        let after = &run.assignment.manifests;
         let workloads = Vec::from_iter(after.iter().filter(|one| one["apiVersion"] == "apps/v1"));
         let is_changed = |new: &&Value| {
             let is_same = |old: &Value| old["spec"]["template"] == new["spec"]["template"];
@@ -57,11 +80,21 @@ impl Rollouts {
         if workloads.iter().any(is_changed) {
             self.open = (now.plus_millis(FOLLOWS_WITHIN_MS), OF_ROLLOUT_MAX);
         }
+        // A move defers Jobs, and the new site does not see the template that they follow.
+        let was_moving = std::mem::replace(&mut self.was_moving, run.holds_runs);
+        if was_moving && !run.holds_runs || before.is_empty() && run.is_copied {
+            self.open = (self.open.0.max(now.plus_millis(1)), OF_ROLLOUT_MAX);
+        }
+        let shown = run.jobs.shown.iter().filter(|_| before.is_empty());
+        let waiting = Vec::from_iter(shown.filter(|one| one.state == JobState::Waiting));
         let present = BTreeSet::from_iter(after.iter().filter_map(suspendable));
         self.jobs.retain(|uid| present.contains(uid.as_str()));
         let known = BTreeSet::from_iter(before.iter().filter_map(suspendable));
         let new = after.iter().filter_map(|job| {
-            let is_batch = is_stoppable(job) || annotation(job, DURATION).is_string();
+            let is_batch = is_stoppable(job)
+                || is_suspended_by_user(job)
+                || annotation(job, DURATION).is_string()
+                || (waiting.iter()).any(|one| job["metadata"]["name"] == one.name);
             let uid = suspendable(job).filter(|uid| !is_batch && !known.contains(uid))?;
             let release = annotation(job, RELEASE);
             let shares = |one: &&Value| release.is_string() && annotation(one, RELEASE) == release;
@@ -78,22 +111,37 @@ impl Rollouts {
         }
     }
 
-    /// Whether a Job must wait until the limit allows its start.
-    pub fn holds(&self, job: &Value) -> bool {
-        suspendable(job).is_some_and(|uid| !self.jobs.contains(uid))
+    /// The Jobs that must wait until the limit allows their start.
+    pub fn held<'a>(&self, assignment: &'a Assignment) -> Vec<&'a Value> {
+        let all = &assignment.manifests;
+        if assignment.app.name == APP {
+            let waits = |job: &&Value| suspendable(job).is_some_and(|uid| !self.jobs.contains(uid));
+            return all.iter().filter(waits).collect();
+        }
+        // The first version was admitted. With workloads or hooks, a later one is a rollout.
+        let is_new_work = assignment.generation > self.first.max(1)
+            && needs_of(all).is_ok_and(|needs| runs_once(&needs))
+            && !all.iter().any(is_hook);
+        Vec::from_iter(all.iter().filter(|job| is_new_work && is_suspendable(job)))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use krake_model::application::CopyRole;
     use krake_workload::shipped::OBJECT;
     use serde_json::json;
 
     use super::*;
+    use crate::testing::records;
+
+    fn run(manifests: &[Value]) -> Run {
+        crate::testing::run(&records(CopyRole::Active, manifests), None)
+    }
 
     fn job(uid: &str, (key, value): (&str, &str)) -> Value {
         json!({"apiVersion": "batch/v1", "kind": "Job",
-            "metadata": {"annotations": {OBJECT: uid, key: value}}})
+            "metadata": {"name": uid, "annotations": {OBJECT: uid, key: value}}})
     }
 
     fn web(version: u32) -> Value {
@@ -121,7 +169,7 @@ mod tests {
             let mut rollouts = Rollouts::default();
             for pair in steps.windows(2) {
                 let now = Timestamp::from_millis(pair[1].1 * 1000);
-                rollouts.note(pair[0].0, pair[1].0, now);
+                rollouts.note(pair[0].0, &run(pair[1].0), now);
             }
             Vec::from_iter(rollouts.jobs)
         };
@@ -137,5 +185,25 @@ mod tests {
         let sweep = [&after(2)[..], &["x", "y", "z"].map(|uid| job(uid, bare))].concat();
         assert_eq!(noted(&[(&before, 0), (&sweep, 1)]), ["chart"]);
         assert_eq!(noted(&[(&before, 0), (&after(2), 1), (&sweep, 2)]), all);
+    }
+
+    #[test]
+    fn a_job_that_a_move_has_deferred_belongs_to_a_rollout_at_either_site() {
+        let at = |seconds: i64| Timestamp::from_millis(seconds * 1000);
+        let all = [web(2), job("old", ("a", "b")), job("new", ("a", "b"))];
+        let (mut moving, mut source) = (run(&all[..2]), Rollouts::default());
+        moving.holds_runs = true;
+        source.note(&[web(1), all[1].clone()], &moving, at(0));
+        source.note(&all[..2], &run(&all), at(100));
+        assert_eq!(Vec::from_iter(source.jobs), ["new"]);
+
+        let (mut arriving, mut target) = (run(&all), Rollouts::default());
+        let waits = json!([{"name": "old", "site": "oslo", "state": "Waiting",
+            "submitted": at(0), "start": at(0), "deadline": at(0)}]);
+        (arriving.is_copied, arriving.jobs.shown) = (true, serde_json::from_value(waits).unwrap());
+        target.note(&[], &arriving, at(100));
+        let later = [&all[..], &[job("later", ("a", "b"))]].concat();
+        target.note(&all, &run(&later), at(101));
+        assert_eq!(Vec::from_iter(target.jobs), ["new"]);
     }
 }

@@ -400,7 +400,7 @@ impl Copies {
             .ok()
             .and_then(|(_, observed)| observed.as_ref());
         let obeyed = self.context.ledger.get(&uid);
-        self.jobs.note_rollout(obeyed.as_ref(), &run.assignment);
+        self.jobs.note_rollout(obeyed.as_ref(), &run);
         let width = self.capacity.width_of(backend, &run.assignment);
         backend.machine(uid, |machine| machine.resize(width));
         let machine = backend.machine(uid, |machine| *machine);

@@ -7,14 +7,13 @@ use std::time::Duration;
 use krake_agent::jobs::Planner;
 use krake_agent::machine::PAUSE_MIN;
 use krake_agent::orders::Run;
-use krake_agent::power::jobs::Rollouts;
+use krake_agent::power::jobs::{Rollouts, has_timed_runs};
 use krake_driver::{Observed, TimedJob};
 use krake_model::AppUid;
 use krake_model::application::Assignment;
 use krake_model::continuity::UnreadyState;
 use krake_model::decision::Target;
 use krake_model::jobs::{JobState, JobStatus};
-use krake_model::plain::APP;
 use krake_node_catalog::clock::now;
 use krake_node_catalog::level::Feature;
 use krake_node_catalog::records::CopyReport;
@@ -68,41 +67,37 @@ part! {
 
 impl Jobs {
     /// Whether the Jobs of an application start one by one, as the power limit allows. A Job that is
-    /// placed by itself was admitted, and any other Application changes only by a rollout.
+    /// placed by itself was admitted.
     fn is_limited(&self, assignment: &Assignment) -> bool {
         let catalog = &self.context.federation.catalog;
-        assignment.app.name == APP
+        !assignment.app.is_job()
             && self.power.limit().is_some()
             && Feature::Batches.is_allowed(catalog)
     }
 
-    /// Notes which new Jobs of an assignment belong to a rollout. `obeyed` is the one before it.
-    pub(super) fn note_rollout(&self, obeyed: Option<&Assignment>, next: &Assignment) {
+    /// Notes which new Jobs of an order belong to a rollout. `obeyed` is the assignment before it.
+    pub(super) fn note_rollout(&self, obeyed: Option<&Assignment>, run: &Run) {
+        let next = &run.assignment;
         if !self.is_limited(next) || obeyed.is_some_and(|one| one.epoch >= next.epoch) {
             return;
         }
         let before = obeyed.filter(|one| !one.delete);
         let mut all = self.rollouts.lock();
         let own = all.entry((next.uid, next.backend.clone())).or_default();
-        own.note(
-            before.map_or(&[], |one| &one.manifests),
-            &next.manifests,
-            now(),
-        );
+        own.note(before.map_or(&[], |one| &one.manifests), run, now());
     }
 
-    /// The names of the Jobs that must not start before the power limit allows it.
+    /// The Jobs that must not start before the power limit allows it, and the CronJobs with such
+    /// runs. No apply follows when a limit appears, so those are held as soon as one may.
     pub(super) fn held(&self, assignment: &Assignment) -> BTreeSet<String> {
-        if !self.is_limited(assignment) {
-            return BTreeSet::new();
+        let (all, may_limit) = (assignment.manifests.iter(), self.power.may_limit());
+        let mut held = Vec::from_iter(all.filter(|one| may_limit && has_timed_runs(one)));
+        if self.is_limited(assignment) {
+            let mut all = self.rollouts.lock();
+            let own = all.entry((assignment.uid, assignment.backend.clone()));
+            held.extend(own.or_default().held(assignment));
         }
-        let mut all = self.rollouts.lock();
-        let own = all
-            .entry((assignment.uid, assignment.backend.clone()))
-            .or_default();
-        let held = assignment.manifests.iter().filter(|job| own.holds(job));
-        let names = held.filter_map(|job| job["metadata"]["name"].as_str());
-        names.map(str::to_owned).collect()
+        held.into_iter().map(title).collect()
     }
 
     /// Starts the Jobs of a copy that are due, and reports the copy with its Jobs. Returns the pause
@@ -185,7 +180,12 @@ impl Jobs {
         let definitions = moment.definitions();
         let open = observed.unready.iter();
         let open = open.filter(|one| one.state == UnreadyState::Running);
-        let open = BTreeSet::from_iter(open.map(|one| one.name.as_str()));
+        let mut open = BTreeSet::from_iter(open.map(|one| one.name.as_str()));
+        // A move waits for a stopped Job that has completions, so that may start again.
+        let waiting = (observed.jobs.iter()).filter(|job| job.state == JobState::Waiting);
+        let stopped = waiting.filter(|job| open.remove(&*format!("Job/{}", job.name)));
+        let stopped = Vec::from_iter(stopped);
+        let is_deferred = |job: &TimedJob| run.holds_runs && !stopped.contains(&job);
         let runs = |one: &&Value| !is_job(one) && !has_end(one) || open.contains(&*title(one));
         let running = run.assignment.manifests.iter().filter(runs);
         let mut budget = self.power.budget(run.assignment.uid, running);
@@ -202,7 +202,7 @@ impl Jobs {
             definitions,
             now: now(),
         }
-        .plan_all(&observed.jobs, run.holds_runs, |job, manifest| {
+        .plan_all(&observed.jobs, is_deferred, |job, manifest| {
             budget
                 .as_mut()
                 .is_none_or(|budget| budget.take(job, manifest))

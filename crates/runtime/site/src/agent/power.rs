@@ -39,6 +39,8 @@ type Excess = (f64, f64, Timestamp);
 pub struct Levers {
     /// The watts of requests.
     pub watts: Watts,
+    /// Whether a limit can appear without a restart, because `[power]` names its metric.
+    pub may_limit: bool,
     /// What the applications may draw.
     pub limit: Option<Schedule>,
     /// What they should draw.
@@ -108,6 +110,11 @@ impl Power {
     /// Takes the values of an earlier process, before any copy is applied.
     pub fn restore(&self, levers: Levers) {
         *self.levers.lock() = levers;
+    }
+
+    /// See [`Levers::may_limit`].
+    pub(super) fn may_limit(&self) -> bool {
+        self.levers.lock().may_limit
     }
 
     /// Takes the present values. Returns whether they have changed.

@@ -18,6 +18,7 @@ impl Reporter {
         let noted = noted.map(|(present, future)| Schedule { present, future });
         self.agent.power.restore(Levers {
             watts,
+            may_limit: self.power.limit.is_some(),
             limit: noted.clone().filter(|_| self.power.limit.is_some()),
             wanted: None,
         });
@@ -45,6 +46,7 @@ impl Reporter {
             let limit = name.and_then(|name| schedule(name).or_else(|| noted.clone()));
             let levers = Levers {
                 watts,
+                may_limit: name.is_some(),
                 limit: limit.clone(),
                 wanted: self.power.wanted.as_deref().and_then(schedule),
             };

@@ -8,7 +8,7 @@ use krake_driver::{PodTime, TimedJob};
 use krake_model::{AppUid, Timestamp};
 use krake_node_catalog::clock::now;
 use krake_savings::{Size, Watts};
-use krake_workload::jobs::{Timing, known_duration};
+use krake_workload::jobs::{DURATION, known_duration};
 use krake_workload::pods::pods_of;
 use parking_lot::MutexGuard;
 use serde_json::Value;
@@ -46,10 +46,11 @@ fn name_of(manifest: &Value) -> &str {
 
 /// What a Job or a run of a CronJob draws if it starts at a time.
 fn draw_from(levers: &Levers, manifest: &Value, start: Timestamp) -> Draw {
-    let of_runs = || Timing::of(manifest)?.duration;
+    let duration = manifest["metadata"]["annotations"][DURATION].as_str();
+    let duration = duration.and_then(|text| humantime::parse_duration(text).ok());
     Draw {
         watts: levers.watts_of(from_ref(manifest), None),
-        until: end_of(start, known_duration(from_ref(manifest)).or_else(of_runs)),
+        until: end_of(start, duration),
     }
 }
 

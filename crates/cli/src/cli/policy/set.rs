@@ -125,6 +125,8 @@ pub async fn run(session: &Session, arguments: &SetArgs) -> Outcome {
         status: "True".to_owned(),
     });
     let deadline = Deadline::new(Some(common.timeout), common.timeout);
+    // The pods may restart for the standby, even after its first copy.
+    let standby = standby.into_iter().flat_map(|goal| [goal, Goal::Running]);
     let goals = [goal].into_iter().chain(standby);
     for goal in goals.filter(|_| common.wait && has_pods(&app)) {
         wait::before(session, vec![target.clone()], &goal, &deadline).await?;

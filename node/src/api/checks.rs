@@ -243,7 +243,7 @@ fn of_sources(site: &str, sources: &BTreeMap<String, SourceState>) -> Vec<Findin
         Some(Finding::new(
             format!("the source {source} of {site} delivers no {metrics}: {problem}"),
             format!(
-                "its last values stay until they are too old; krake-node metrics test at {site} asks the source again, and systemctl reload krake-node applies a corrected configuration"
+                "its last values stay until they are too old, and a power limit stays in force; krake-node metrics test at {site} asks the source again, and systemctl reload krake-node applies a corrected configuration"
             ),
         ).at(site).rated(Severity::Minor))
     };

@@ -169,14 +169,23 @@ fn under_a_power_limit_a_move_loses_no_completion_and_blocks_no_migration() {
     });
     limit(FIRST, 2.0);
     until_held("sweep");
+    wait_for("the sweep is listed as waiting", SOON, || {
+        let listed = succeeded(&node(net).kubectl(&["get", "jobs", "-n", "lab"]));
+        listed.contains("Waiting").then_some(())
+    });
     apply(heavy("batch", ""));
     until_held("batch");
 
     let line = format!("move lab/objects --to {OTHER} --copy-data");
     succeeded(&ctl(net, &line));
     app.until("waits for the stopped Job", |status| {
-        says(status, "the stop waits for Job/sweep")
+        says(
+            status,
+            "waits for Job/sweep (stopped by its site's power limit)",
+        )
     });
+    let listed = succeeded(&ctl(net, "why lab/objects"));
+    assert!(listed.contains("Job/batch waits at"), "{listed}");
     limit(OTHER, 2.0);
     in_store(app, FIRST, "touch /data/go");
     apply(heavy("migrate", ""));

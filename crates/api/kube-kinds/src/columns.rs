@@ -338,6 +338,8 @@ pub(crate) fn job() -> Vec<Column> {
         {
             Some(end) => end,
             None if job["spec"]["suspend"] == true && !is_queued => "Suspended",
+            // Its site has stopped it.
+            None if is_true(job, "Suspended") => "Waiting",
             None if has("/status/ready") || has("/status/succeeded") => "Running",
             None => "Waiting",
         };

@@ -64,6 +64,10 @@ impl Planner<'_> {
         })
     }
 
+    fn shown(&self, name: &str) -> Option<&JobStatus> {
+        self.orders.shown.iter().find(|one| one.name == name)
+    }
+
     fn submission(&self, job: &TimedJob) -> Option<&Submission> {
         let name = job.component.strip_prefix("Job/")?;
         self.orders.submissions.get(name)
@@ -139,7 +143,10 @@ impl Planner<'_> {
                     let mut plan = self.plan(job, manifest.copied());
                     if plan.state == JobState::Started {
                         let waits = is_deferred(job);
-                        plan.held = !waits && !manifest.is_none_or(|one| is_allowed(job, one));
+                        plan.held = match waits {
+                            true => self.shown(&job.name).is_some_and(|shown| shown.held),
+                            false => !manifest.is_none_or(|one| is_allowed(job, one)),
+                        };
                         if plan.held || waits {
                             plan = self.postponed(plan);
                         } else {
@@ -159,7 +166,7 @@ impl Planner<'_> {
     /// The plan of a Job that is due and may not start. A start that moved with the clock would be
     /// a write to the catalog each time.
     fn postponed(&self, plan: JobStatus) -> JobStatus {
-        let shown = self.orders.shown.iter().find(|one| one.name == plan.name);
+        let shown = self.shown(&plan.name);
         let start = shown.map_or(plan.start, |shown| shown.start.min(plan.start));
         JobStatus {
             state: JobState::Waiting,

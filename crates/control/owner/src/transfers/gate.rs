@@ -62,7 +62,13 @@ fn gate(app: &StoredApp, memory: &Memory, world: &dyn World, transfer: &Transfer
         all => all,
     };
     let named = |is_meant: &dyn Fn(&Unready) -> bool| {
-        let names = all.iter().filter(|one| is_meant(one)).map(|one| &*one.name);
+        let names = all.iter().filter(|one| is_meant(one)).map(|one| {
+            let mut held = report.jobs.iter().filter(|job| job.held);
+            match held.any(|job| one.name.strip_prefix("Job/") == Some(&job.name)) {
+                true => format!("{} (stopped by its site's power limit)", one.name),
+                false => one.name.clone(),
+            }
+        });
         Some(Vec::from_iter(names.take(NAMED_MAX)).join(", ")).filter(|names| !names.is_empty())
     };
     // A move that its user has asked for may end old pods that have neither clients nor volumes.

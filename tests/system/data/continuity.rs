@@ -54,14 +54,15 @@ fn says(status: &Value, words: &str) -> bool {
     status["conditions"].to_string().contains(words)
 }
 
-fn plain_jobs_end_before_the_stop_or_start_after_the_move(net: &Testnet) {
-    let app = &App {
+/// The namespace `lab` with a claim and a pod that mounts it, and a function that adds an object.
+fn lab_with_store(net: &Testnet) -> (App<'_>, impl Fn(Value)) {
+    let app = App {
         net,
         namespace: "lab",
         name: "objects",
     };
-    let apply = |mut object: Value| {
-        object["metadata"]["namespace"] = app.namespace.into();
+    let apply = move |mut object: Value| {
+        object["metadata"]["namespace"] = "lab".into();
         succeeded(&node(net).apply(&object));
     };
     apply(
@@ -70,6 +71,11 @@ fn plain_jobs_end_before_the_stop_or_start_after_the_move(net: &Testnet) {
     );
     apply(claim());
     apply(deployment("store", "cd /data; sleep inf"));
+    (app, apply)
+}
+
+fn plain_jobs_end_before_the_stop_or_start_after_the_move(net: &Testnet) {
+    let (app, apply) = &lab_with_store(net);
     apply(
         json!({"apiVersion": "batch/v1", "kind": "CronJob", "metadata": {"name": "yearly"},
         "spec": {"schedule": "0 0 29 2 *", "jobTemplate": {"spec": job("", "true")["spec"]}}}),
@@ -123,15 +129,7 @@ fn plain_jobs_end_before_the_stop_or_start_after_the_move(net: &Testnet) {
 fn under_a_power_limit_a_move_loses_no_completion_and_blocks_no_migration() {
     let _alone = MACHINE.lock();
     let net = &Testnet::small(&["--kube=containers", "--sites=3", "--gateways"]);
-    let app = &App {
-        net,
-        namespace: "lab",
-        name: "objects",
-    };
-    let apply = |mut object: Value| {
-        object["metadata"]["namespace"] = app.namespace.into();
-        succeeded(&node(net).apply(&object));
-    };
+    let (app, apply) = &lab_with_store(net);
     let limit = |site: &str, watts: f64| {
         net.run(&["chaos", "metric", site, &format!("power_limit={watts}")]);
         wait_for("the site has the limit", SOON, || {
@@ -153,12 +151,6 @@ fn under_a_power_limit_a_move_loses_no_completion_and_blocks_no_migration() {
         });
     };
     limit(FIRST, 100.0);
-    apply(
-        json!({"apiVersion": "krake.dev/v1", "kind": "Application", "metadata": {"name": app.name},
-        "spec": {"source": {"namespace": {}}, "placement": {"home": [FIRST]}}}),
-    );
-    apply(claim());
-    apply(deployment("store", "cd /data; sleep inf"));
     let second_waits = "while [ -e /data/log ] && [ ! -e /data/go ]; do sleep 1; done;";
     let mut sweep = heavy("sweep", second_waits);
     sweep["metadata"]["annotations"] = json!({"krake.dev/preemptible": "true"});

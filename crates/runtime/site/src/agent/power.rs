@@ -77,6 +77,10 @@ fn end_of(start: Timestamp, duration: Option<Duration>) -> Option<Timestamp> {
     duration.map(|duration| start.plus_millis(duration.as_millis() as i64))
 }
 
+fn total(draws: &Draws) -> f64 {
+    draws.values().fold(0.0, |sum, one| sum + one.watts)
+}
+
 impl Levers {
     const fn is_set(&self) -> bool {
         self.limit.is_some() || self.wanted.is_some()
@@ -251,11 +255,7 @@ impl Power {
     /// Whether others draw all that the operator wants.
     pub(super) fn is_demand_met(&self) -> bool {
         let wanted = self.levers.lock().wanted.as_ref().map(|one| one.at(now()));
-        wanted.is_none_or(|wanted| self.used() >= wanted)
-    }
-
-    fn used(&self) -> f64 {
-        self.draws().values().fold(0.0, |sum, one| sum + one.watts)
+        wanted.is_none_or(|wanted| total(&self.draws()) >= wanted)
     }
 
     /// Says why new work may not start if some applications were gone.
@@ -338,12 +338,14 @@ impl Power {
         self.context.queue.extend(apps);
     }
 
-    /// The metrics for the site's report.
+    /// The metrics for the site's report. They count no promise, so an owner may ask for a demand
+    /// that promises have met. The site refuses then.
     pub fn metrics(&self) -> BTreeMap<String, f64> {
         let levers = self.levers.lock().clone();
         let at = |schedule: &Option<Schedule>| Some(schedule.as_ref()?.at(now()));
+        let is_known = levers.is_set() && self.is_measured();
         let all = [
-            (POWER_USED, levers.is_set().then(|| self.used())),
+            (POWER_USED, is_known.then(|| total(&self.drawn()))),
             (POWER_LIMIT, at(&levers.limit)),
             (POWER_WANTED, at(&levers.wanted)),
         ];

@@ -67,8 +67,14 @@ pub(crate) fn of_transfers(app: &Value) -> Vec<Finding> {
     let [cancel, use_standby] = [Action::Cancel, Action::UseStandby].map(|it| name.command(it));
     let captured = standby_of(app).and_then(|one| one.captured_at);
     let changed = |kind: ConditionType| &kind.of(app).unwrap_or(&Value::Null)[CHANGED];
+    // A move uses up a standby at its target. The reason changes when that data grows old.
+    let is_used_up = ConditionType::StandbyCurrent
+        .of(app)
+        .is_some_and(|one| one["reason"] == Reason::FirstCopy)
+        && captured.is_some()
+        && transfer_of(app).is_some();
     let old = standby_trouble(app)
-        .filter(|_| !looks_lost(app))
+        .filter(|_| !looks_lost(app) && !is_used_up)
         .map(|why| {
             let finding = Finding::new(
                 format!("the standby of {name} is not current: {why}"),
@@ -206,6 +212,25 @@ mod tests {
         let problem = of_drained(&site, &apps).unwrap().problem;
         assert!(problem.ends_with("stop with it: shop/db"), "{problem}");
         assert_eq!(of_drained(&site, &apps[1..]), None);
+    }
+
+    #[test]
+    fn a_move_to_the_site_of_a_young_standby_is_no_finding() {
+        let progress = krake_model::transfer::Progress::default();
+        let moves =
+            json!({"from": "oslo", "to": "rome", "stage": Stage::Precopy, "progress": progress});
+        for (reason, transfer, findings) in [
+            ("FirstCopy", &moves, 0),
+            ("Aging", &moves, 1),
+            ("FirstCopy", &Value::Null, 1),
+        ] {
+            let condition = json!({"type": "StandbyCurrent", "status": "False", "reason": reason, "message": "why"});
+            let mut db = app("db", "active", &condition);
+            db["status"]["transfer"] = transfer.clone();
+            db["status"]["standby"] = json!({"id": "a", "site": "rome", "maxLossSeconds": 600,
+                "bytes": 1, "capturedAt": "2026-01-01T00:00:00Z"});
+            assert_eq!(of_transfers(&db).len(), findings, "{db}");
+        }
     }
 
     #[test]

@@ -453,11 +453,17 @@ fn a_move_counts_although_its_application_is_deleted_before_the_next_sample() {
         let report = serde_json::from_slice::<Value>(&ctl(&net, "report -o json").stdout);
         report.unwrap_or_default()["total"].take()
     };
-    succeeded(&node(&net).apply(&service("web", &json!({}))));
-    runs_only_at(&net, "web", "stockholm");
-    succeeded(&ctl(&net, "move web --to dresden --wait"));
-    node(&net).delete(&["applications", "web"]);
-    wait_for("the report has the move", 2 * SOON, || {
-        (total()["moves"] == 1).then_some(())
+    // A sample may come between one move and its deletion, but hardly between each.
+    let names = ["a", "b", "c", "d"];
+    for name in names {
+        succeeded(&node(&net).apply(&service(name, &json!({}))));
+        runs_only_at(&net, name, "stockholm");
+    }
+    for name in names {
+        succeeded(&ctl(&net, &format!("move {name} --to dresden --wait")));
+        node(&net).delete(&["applications", name]);
+    }
+    wait_for("the report has the moves", 2 * SOON, || {
+        (total()["moves"] == names.len()).then_some(())
     });
 }

@@ -4,17 +4,20 @@ use axum::extract::Request;
 use krake_answers::decisions::JobWhy;
 use krake_kube_api::service::asked::Asked;
 use krake_model::AppKey;
+use krake_model::jobs::{JobState, JobStatus};
 use krake_model::plain::{JOB_LABEL, app_of, app_of_job};
-use krake_node_catalog::catalog;
+use krake_node_catalog::catalog::{self, Catalog};
+use krake_node_catalog::clock::now;
 use krake_node_catalog::kinds::manifests_of;
 use krake_node_catalog::records;
 use krake_node_objects::plain::jobs;
 use krake_plain::batch::Placed;
 use krake_plain::batch::child::{self, Inheritance, Shared};
 use krake_plain::batch::dispatch::{Child, Job};
-use krake_workload::jobs::Progress;
-use krake_workload::list;
+use krake_workload::jobs::{Progress, is_queued, is_suspended_by_user};
 use krake_workload::shipped::origin;
+use krake_workload::{list, title};
+use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::ApiParts;
@@ -105,12 +108,64 @@ fn turn(parts: &ApiParts, app: &AppKey, (job, own): (&Value, &Job)) -> (String, 
     }
 }
 
+/// What a Job waits for while a move with data lets none start.
+const MOVED: &str = "until its namespace has moved with its data";
+/// What a Job waits for that its site holds back.
+const ALLOWED: &str = "until the power limit of its namespace's site allows it";
+
+/// Explains a run of a plain CronJob. Only a run that may wait is in the status of its namespace.
+fn explain_run(run: JobStatus, is_moving: bool) -> JobWhy {
+    let (state, waits) = match run.state {
+        JobState::Waiting if is_moving => ("waits", Some(MOVED.to_owned())),
+        JobState::Waiting if run.held => ("waits", Some(ALLOWED.to_owned())),
+        JobState::Waiting => {
+            let start = run.start.to_seconds_string();
+            ("waits", Some(format!("for a better hour, until {start}")))
+        }
+        JobState::Started => ("runs", None),
+        JobState::Ended => ("has ended", None),
+    };
+    JobWhy {
+        state: state.to_owned(),
+        site: Some(run.site),
+        placed: "with its namespace, because it is a run of a CronJob".to_owned(),
+        waits,
+    }
+}
+
+/// Whether a move with data lets no new Job of an application start.
+pub(super) fn defers_jobs(catalog: &Catalog, app: &AppKey) -> bool {
+    let all = catalog.assignments(app).unwrap_or_default();
+    all.iter().any(|(_, assigned, _)| assigned.holds_runs())
+}
+
+/// The first Job of an Application that its user has suspended, and that counts as running.
+pub(super) fn suspended_halfway(application: &Value) -> Option<String> {
+    let all = manifests_of(application).iter();
+    let all = all.filter(|one| is_suspended_by_user(one) && !is_queued(one));
+    let open = list(&application["status"], "unready");
+    all.map(title).find(|name| {
+        open.iter()
+            .any(|one| one["name"] == *name && one["state"] == "Running")
+    })
+}
+
 /// Explains the Job of an Application's name. Also returns the Application that says more.
 pub(super) fn explain(parts: &ApiParts, app: &AppKey) -> Option<(JobWhy, Option<AppKey>)> {
     let (federation, namespace) = (&parts.federation, &app.namespace);
     let catalog = &federation.catalog;
-    let key = records::object_key(jobs::PLURAL, namespace, &app.job()?);
-    let entry = catalog.get(catalog.group_of(app), &key)?;
+    let name = app.job()?;
+    let application = catalog.read(&records::app_key(&app_of(namespace)));
+    let application = application.map(|(one, _)| one).unwrap_or_default();
+    let mut planned = list(&application["status"], "jobs").iter();
+    let planned = planned.find(|one| one["name"] == name);
+    let planned = planned.and_then(|one| JobStatus::deserialize(one).ok());
+    let is_moving = defers_jobs(catalog, &app_of(namespace))
+        && planned.as_ref().is_none_or(|one| one.start <= now());
+    let key = records::object_key(jobs::PLURAL, namespace, &name);
+    let Some(entry) = catalog.get(catalog.group_of(app), &key) else {
+        return Some((explain_run(planned?, is_moving), None));
+    };
     let job: Value = catalog::parse(&key, &entry)?;
     let (placed, own) = (Placed::of(&job), Job::of(&job, entry.created.number()));
     let state = match own.progress {
@@ -120,8 +175,6 @@ pub(super) fn explain(parts: &ApiParts, app: &AppKey) -> Option<(JobWhy, Option<
         Progress::Running => "runs",
         Progress::Waiting => "waits",
     };
-    let application = catalog.read(&records::app_key(&app_of(namespace)));
-    let application = application.map(|(one, _)| one).unwrap_or_default();
     let is_sent = || {
         let mut manifests = manifests_of(&application).iter();
         manifests.any(|one| origin(one).is_some_and(|(uid, _)| uid == own.uid))
@@ -130,17 +183,19 @@ pub(super) fn explain(parts: &ApiParts, app: &AppKey) -> Option<(JobWhy, Option<
     // The status lists only the first of the Jobs that wait.
     let listed = list(&application["status"], "jobs");
     let is_held = own.progress == Progress::Waiting
-        && match listed
-            .iter()
-            .find(|one| one["name"] == job["metadata"]["name"])
-        {
-            Some(one) => one["held"] == true,
+        && match &planned {
+            Some(one) => one.held,
             None => {
                 let mut conditions = list(&job["status"], "conditions").iter();
                 listed.iter().any(|one| one["held"] == true)
                     && conditions.any(|one| one["type"] == "Suspended" && one["status"] == "True")
             }
         };
+    // The move waits for the Jobs that have begun.
+    let mut begun = list(&application["status"], "unready").iter();
+    let is_deferred = is_moving
+        && own.progress == Progress::Waiting
+        && !begun.any(|one| one["name"] == format!("Job/{name}"));
     let (waits, more) = match &placed {
         _ if own.is_over => (None, None),
         Some(Placed::Alone) if site.is_some() => (None, Some(app.clone())),
@@ -153,15 +208,12 @@ pub(super) fn explain(parts: &ApiParts, app: &AppKey) -> Option<(JobWhy, Option<
             let why = "until its namespace has a site, and enough is left of its quota and its limit of objects";
             (Some(why.to_owned()), None)
         }
-        Some(Placed::Stays(..)) | None if is_held => {
-            let why = "until the power limit of its namespace's site allows it";
-            (Some(why.to_owned()), None)
-        }
+        Some(Placed::Stays(..)) | None if is_deferred => (Some(MOVED.to_owned()), None),
+        Some(Placed::Stays(..)) | None if is_held => (Some(ALLOWED.to_owned()), None),
         // The status of the namespace's Application may be about another Job.
         Some(Placed::Stays(..)) | None if site.is_some() => {
             let pods = format!(
-                "for its pods in that cluster; `kubectl describe pods -n {namespace} -l job-name={}` has their state",
-                job["metadata"]["name"].as_str().unwrap_or_default()
+                "for its pods in that cluster; `kubectl describe pods -n {namespace} -l job-name={name}` has their state"
             );
             ((own.progress == Progress::Waiting).then_some(pods), None)
         }

@@ -589,10 +589,17 @@ pub(super) async fn why(
         answer["health"] = json!(health::of(&object, &shared.parts.views.now()).health);
         answer["slots"] = json!(Vec::from_iter(decisions));
         answer["jobs"] = json!(krake_workload::list(&object["status"], "jobs"));
+        answer["defersJobs"] = super::jobs::defers_jobs(catalog, &key).into();
         answer["now"] = json!(now.as_ref().map(|now| &now.decision));
         answer["moves"] = json!(now.as_ref().map(|now| &now.moves));
         if key.is_job() {
             answer["moves"] = super::jobs::MOVES.into();
+        } else if let Some(moves) = answer["moves"].as_str()
+            && let Some(job) = super::jobs::suspended_halfway(&object)
+        {
+            answer["moves"] =
+                format!("{moves}; the suspended {job} has completions, and counts as running")
+                    .into();
         }
         answer["nowSlots"] = json!(now.map(|now| now.slots).unwrap_or_default());
     }

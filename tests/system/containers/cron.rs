@@ -56,6 +56,13 @@ fn the_jobs_of_a_cron_job_and_their_failures_are_seen() {
         "get applications -o yaml",
         &["name: timed-", "held: true"],
     );
+    let run = shows(node, "get jobs -l run=timed -o name", &["timed-"]);
+    let run = run.trim().trim_start_matches("job.batch/");
+    let why = succeeded(&net.krakectl(&["why", "job", run]));
+    assert!(
+        why.contains("power limit") && why.contains("CronJob"),
+        "{why}"
+    );
     net.run(&["chaos", "metric", "dresden", "power_limit=1000"]);
     shows(node, "get jobs -l run=timed", &["Complete"]);
     let [good, bad] = [("backup", "Complete"), ("broken", "Failed")].map(|(name, end)| {

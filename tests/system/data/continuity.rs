@@ -169,7 +169,16 @@ fn under_a_power_limit_a_move_loses_no_completion_and_blocks_no_migration() {
     until_held("batch");
 
     let line = format!("move lab/objects --to {OTHER} --copy-data");
+    let suspend = |is_suspended: bool| {
+        let patch = json!({"spec": {"suspend": is_suspended}}).to_string();
+        succeeded(&node(net).kubectl(&["patch", "job", "sweep", "-n", "lab", "-p", &patch]));
+    };
+    suspend(true);
     succeeded(&ctl(net, &line));
+    app.until("waits for the suspended Job", |status| {
+        says(status, "waits for Job/sweep (suspended")
+    });
+    suspend(false);
     app.until("waits for the stopped Job", |status| {
         says(
             status,
@@ -179,9 +188,20 @@ fn under_a_power_limit_a_move_loses_no_completion_and_blocks_no_migration() {
     let listed = succeeded(&ctl(net, "why lab/objects"));
     assert!(listed.contains("Job/batch waits at"), "{listed}");
     limit(OTHER, 2.0);
-    in_store(app, FIRST, "touch /data/go");
     apply(heavy("migrate", ""));
+    for (name, cause) in [("migrate", "has moved"), ("sweep", "power limit")] {
+        wait_for(&format!("`why` says what {name} waits for"), SOON, || {
+            let said = succeeded(&ctl(net, &format!("why job {name} -n lab")));
+            said.contains(cause).then_some(())
+        });
+    }
     limit(FIRST, 100.0);
+    wait_for("`why` names the move, and not the limit", SOON, || {
+        let said = succeeded(&ctl(net, "why lab/objects"));
+        said.contains("Job/batch starts after the move")
+            .then_some(())
+    });
+    in_store(app, FIRST, "touch /data/go");
     app.runs_only_at(OTHER);
     until_held("batch");
     let log = in_store(app, OTHER, "cat /data/log");

@@ -948,6 +948,8 @@ export interface Why {
   copies: CopyStatus[];
   /** The decision that placed the application where it is; absent if there is none yet. */
   decision: DecisionRecord | null;
+  /** Whether a move with data lets no new Job start. */
+  defersJobs: boolean;
   /** Its health now. Nodes up to version 0.6.0 do not say it. */
   health: Health | null;
   /** Earlier decisions, newest first. */

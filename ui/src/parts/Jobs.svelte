@@ -16,6 +16,13 @@
       .filter((job) => !named || job.state === 'Waiting')
       .sort((one, other) => Date.parse(one.start) - Date.parse(other.start)),
   );
+
+  function start(job: (typeof jobs)[number]): string {
+    if (job.held) return `Held by the power limit at ${job.site}`;
+    const time = Date.parse(job.start);
+    const isDeferred = job.app.transfer && job.state === 'Waiting' && time <= Date.now();
+    return isDeferred ? 'After the move' : `${moment(time)} at ${job.site}`;
+  }
 </script>
 
 {#if jobs.length}
@@ -29,7 +36,7 @@
               <p class={{ small: named, muted: named }}>{row.name}</p>
             </Column>
             <Column heading="Start" {row}>
-              {row.held ? 'Held by the power limit' : moment(Date.parse(row.start))} at {row.site}
+              {start(row)}
               {#if !named}<span class="chip">{row.state.toLowerCase()}</span>{/if}
               {#if row.late}<span class="chip">late</span>{/if}
             </Column>

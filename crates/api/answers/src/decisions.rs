@@ -37,6 +37,9 @@ pub struct Why {
     /// Its Jobs that may wait.
     #[serde(default)]
     pub jobs: Vec<JobStatus>,
+    /// Whether a move with data lets no new Job start.
+    #[serde(default, rename = "defersJobs")]
+    pub defers_jobs: bool,
 }
 
 /// The field `job` of the answer about the Application of a plain Job.

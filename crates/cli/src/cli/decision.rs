@@ -499,8 +499,7 @@ fn missing(app: &AppKey, error: ClientError) -> Failure {
     }
     if let Some(job) = app.job() {
         let text = format!("there is no plain Job {job} in namespace {}", app.namespace);
-        let help =
-            "`kubectl get jobs -A` lists all; for a Job of an application, ask about that one";
+        let help = "`kubectl get jobs -A` lists all; for a run of a CronJob or a Job of an application, ask about its application";
         return Report::new(Exit::NotFound, "not-found", text)
             .help(help)
             .into();

@@ -120,7 +120,7 @@ impl Planner<'_> {
     /// The Jobs that have to be started now, and all that the owner is told of.
     ///
     /// `is_allowed` gets each Job that is due with its manifest, by priority and age. It says
-    /// whether the power limit lets the Job start. One that `is_deferred` waits for a move instead.
+    /// whether the power limit lets the Job start. One that `is_deferred` waits for a move anyway.
     pub fn plan_all(
         &self,
         jobs: &[TimedJob],
@@ -142,12 +142,8 @@ impl Planner<'_> {
                 JobState::Waiting => {
                     let mut plan = self.plan(job, manifest.copied());
                     if plan.state == JobState::Started {
-                        let waits = is_deferred(job);
-                        plan.held = match waits {
-                            true => self.shown(&job.name).is_some_and(|shown| shown.held),
-                            false => !manifest.is_none_or(|one| is_allowed(job, one)),
-                        };
-                        if plan.held || waits {
+                        plan.held = !manifest.is_none_or(|one| is_allowed(job, one));
+                        if plan.held || is_deferred(job) {
                             plan = self.postponed(plan);
                         } else {
                             due.push(plan.clone());

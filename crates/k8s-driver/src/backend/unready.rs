@@ -9,7 +9,7 @@ use krake_workload::shipped::has_ended_as;
 use serde_json::Value;
 
 use super::{Inner, Known};
-use crate::leases::is_waiting;
+use crate::leases::{STOPPED, is_waiting};
 use crate::ledger::{Ledger, ObjectRef, Progress};
 use crate::readiness::{Health, runs_once};
 
@@ -57,8 +57,11 @@ impl Inner {
                 !timed.any(|job| run["name"] == job.name && job.state == JobState::Waiting)
             });
         }
-        // A Job that the power limit has stopped would start over at another site.
-        let has_progress = is_waiting(found) && found["status"]["succeeded"].as_u64() > Some(0);
+        // A suspended Job would start over at another site. One that is placed by itself stays anyway.
+        let is_paused =
+            !known.ledger.app.is_job() && found["metadata"]["annotations"][STOPPED].is_null();
+        let has_progress =
+            (is_waiting(found) || is_paused) && found["status"]["succeeded"].as_u64() > Some(0);
         has_end
             && !has_ended_as(&object.kind, found)
             && (found["spec"]["suspend"] != true || has_progress)

@@ -7,7 +7,7 @@ use krake_model::command::Action;
 use krake_model::condition::ConditionType;
 use krake_model::continuity::{Unready, UnreadyState};
 use krake_model::jobs::JobState;
-use krake_workload::jobs::is_queued;
+use krake_workload::jobs::{is_queued, is_suspended_by_user};
 use krake_workload::needs::kind_of;
 use krake_workload::pods::pods_of;
 use krake_workload::{custom, digest, machines, outage, title};
@@ -238,6 +238,10 @@ impl<'a> Rules<'a> {
             (status.jobs.iter())
                 .any(|job| job.state == JobState::Waiting && name.ends_with(&job.name))
         };
+        let is_suspended = |name: &str| {
+            let mut jobs = self.manifests.iter().filter(|one| title(one) == name);
+            jobs.any(|job| is_suspended_by_user(job) && !is_queued(job))
+        };
         let is_as_planned = match &status.unready[..] {
             [] => {
                 self.batch.is_some() && status.jobs.iter().any(|job| job.state == JobState::Waiting)
@@ -246,6 +250,7 @@ impl<'a> Rules<'a> {
                 all.iter().all(|one| {
                     one.state == UnreadyState::Running && one.ready > 0 && !one.withholds()
                         || waits_for_hour(&one.name)
+                        || is_suspended(&one.name)
                 }) && state != Some(CopyState::Pending)
                     && status.rollout.is_none()
             }

@@ -3,7 +3,7 @@
 use krake_answers::health::HealthState;
 use krake_model::command::Action;
 use krake_model::decision::{DecisionRecord, Target};
-use krake_model::jobs::JobState;
+use krake_model::jobs::{JobState, JobStatus};
 use krake_model::{AppKey, Timestamp};
 
 use super::{clock, slots};
@@ -117,12 +117,15 @@ pub(super) fn text(app: &AppKey, why: &Why, now: Timestamp) -> String {
             (None, None) => add("outlook", "the node does not tell what would make it move"),
         }
     }
-    why.jobs.iter().for_each(|job| add("job", &job.sentence()));
-    if why
-        .jobs
-        .iter()
-        .any(|job| job.state == JobState::Waiting && !job.held)
-    {
+    let is_free = |job: &JobStatus| job.state == JobState::Waiting && !job.held;
+    let is_deferred = |job: &JobStatus| why.defers_jobs && is_free(job) && job.start <= now;
+    for job in &why.jobs {
+        match is_deferred(job) {
+            true => add("job", &format!("Job/{} starts after the move", job.name)),
+            false => add("job", &job.sentence()),
+        }
+    }
+    if why.jobs.iter().any(|job| is_free(job) && !is_deferred(job)) {
         add(
             "",
             &format!("{} ends the waiting", app.command(Action::Start)),

@@ -135,7 +135,7 @@ fn the_limit_admits_jobs_by_priority_and_age_and_the_others_keep_their_status() 
         created: hour(created),
         ..held("Job")
     });
-    let plan = |now, places| {
+    let plan = |now, places, is_moving| {
         let planner = Planner {
             assignment: &run(&records(CopyRole::Active, &manifests), None).assignment,
             orders: &JobOrders::default(),
@@ -145,11 +145,16 @@ fn the_limit_admits_jobs_by_priority_and_age_and_the_others_keep_their_status() 
             now: hour(now),
         };
         let mut places = 0..places;
-        planner.plan_all(&jobs, |_| false, |_, _| places.next().is_some())
+        planner.plan_all(&jobs, |_| is_moving, |_, _| places.next().is_some())
     };
-    let (due, all) = plan(3, 2);
+    let (due, all) = plan(3, 2, false);
     let due = Vec::from_iter(due.iter().map(|job| job.name.as_str()));
     assert_eq!(due, ["urgent", "old"]);
     assert_eq!((all[0].name.as_str(), all[0].held), ("new", true));
-    assert_eq!(plan(3, 0), plan(4, 0));
+    assert_eq!(plan(3, 0, false), plan(4, 0, false));
+    for (places, held) in [(0, 3), (3, 0)] {
+        let (due, all) = plan(3, places, true);
+        assert!(due.is_empty(), "a move lets no Job start");
+        assert_eq!(all.iter().filter(|job| job.held).count(), held);
+    }
 }

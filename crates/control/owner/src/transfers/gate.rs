@@ -63,11 +63,16 @@ fn gate(app: &StoredApp, memory: &Memory, world: &dyn World, transfer: &Transfer
     };
     let named = |is_meant: &dyn Fn(&Unready) -> bool| {
         let names = all.iter().filter(|one| is_meant(one)).map(|one| {
-            let mut held = report.jobs.iter().filter(|job| job.held);
-            match held.any(|job| one.name.strip_prefix("Job/") == Some(&job.name)) {
-                true => format!("{} (stopped by its site's power limit)", one.name),
-                false => one.name.clone(),
-            }
+            let is_it = |job: &str| one.name.strip_prefix("Job/") == Some(job);
+            let mut own = app.outline.jobs.iter();
+            let cause = if own.any(|job| job.is_suspended && is_it(&job.name)) {
+                " (suspended, with completions that it would repeat; resume or delete it)"
+            } else if report.jobs.iter().any(|job| job.held && is_it(&job.name)) {
+                " (stopped by its site's power limit)"
+            } else {
+                ""
+            };
+            format!("{}{cause}", one.name)
         });
         Some(Vec::from_iter(names.take(NAMED_MAX)).join(", ")).filter(|names| !names.is_empty())
     };

@@ -19,7 +19,7 @@ use krake_node_catalog::level::Feature;
 use krake_node_catalog::records::CopyReport;
 use krake_owner::world::World as _;
 use krake_placement::decide::SiteState;
-use krake_workload::jobs::has_end;
+use krake_workload::jobs::{has_end, is_queued, is_suspended_by_user};
 use krake_workload::title;
 use krake_workload::variant::is_job;
 use parking_lot::Mutex;
@@ -187,7 +187,9 @@ impl Jobs {
         let stopped = Vec::from_iter(stopped);
         let is_deferred = |job: &TimedJob| run.holds_runs && !stopped.contains(&job);
         let runs = |one: &&Value| !is_job(one) && !has_end(one) || open.contains(&*title(one));
+        let is_paused = |one: &Value| is_suspended_by_user(one) && !is_queued(one);
         let running = run.assignment.manifests.iter().filter(runs);
+        let running = running.filter(|one| !is_paused(one));
         let mut budget = self.power.budget(run.assignment.uid, running);
         let (due, mut all) = Planner {
             assignment: &run.assignment,
@@ -205,7 +207,7 @@ impl Jobs {
         .plan_all(&observed.jobs, is_deferred, |job, manifest| {
             budget
                 .as_mut()
-                .is_none_or(|budget| budget.take(job, manifest))
+                .is_none_or(|budget| budget.allows(job, manifest, !is_deferred(job)))
         });
         if !Feature::Batches.is_allowed(&federation.catalog) {
             // Owners of a lower level would drop the field.

@@ -65,8 +65,8 @@ pub(crate) struct Budget<'a> {
 }
 
 impl Budget<'_> {
-    /// Takes the watts of a Job, unless the limit is against its start.
-    pub(crate) fn take(&mut self, job: &TimedJob, manifest: &Value) -> bool {
+    /// Whether the limit lets a Job start. If it `is_starting`, it takes its watts.
+    pub(crate) fn allows(&mut self, job: &TimedJob, manifest: &Value, is_starting: bool) -> bool {
         let (power, id) = (self.power, id_of(self.uid, &job.name));
         let whole = draw_from(&self.levers, manifest, now());
         let count = pods_of(manifest).ok().flatten().map_or(1, |it| it.count);
@@ -76,15 +76,14 @@ impl Budget<'_> {
             watts: each * job.width.min(count) as f64,
             ..whole
         };
-        let starts =
-            power.is_measured() && objection(&self.limit, &self.draws, new, now()).is_none();
-        if starts {
+        let fits = power.is_measured() && objection(&self.limit, &self.draws, new, now()).is_none();
+        if fits && is_starting {
             // A Job with fewer pods than it wants takes what is left.
             let watts = each * count as f64;
             self.draws.push(Draw { watts, ..whole });
             power.starts.lock().insert(id, (self.uid, new, now()));
         }
-        starts
+        fits
     }
 }
 

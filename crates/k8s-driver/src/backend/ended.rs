@@ -137,6 +137,15 @@ impl Inner {
             || self.cache.is_listing("batch/v1", "Job")
     }
 
+    /// Whether a pod belongs to such a Job.
+    pub(super) fn is_of_ended_job(&self, pod: &DynamicObject) -> bool {
+        let (ended, place) = (self.ended.lock(), &pod.metadata.namespace);
+        pod.metadata.owner_references.iter().flatten().any(|owner| {
+            let key = (place.clone().unwrap_or_default(), owner.name.clone());
+            ended.jobs.get(&key).is_some_and(|job| job.uid == owner.uid)
+        })
+    }
+
     /// Deletes the Jobs that the federation no longer has. The next call repeats what has failed.
     pub(super) async fn remove_ended(&self) {
         if self.ended.lock().keeps.is_none() {

@@ -406,7 +406,8 @@ impl Inner {
         delete(api, &old).await.map(|()| true)
     }
 
-    /// Fails while a pod mounts the claim.
+    /// Fails while a pod mounts the claim. Deletes the pods that stay only for their logs, because
+    /// Kubernetes keeps a claim even for a pod that has ended.
     async fn check_unused(&self, claim: &DynamicObject) -> Result<(), BackendError> {
         let (name, api) = (
             claim.name_any(),
@@ -414,10 +415,14 @@ impl Inner {
                 .await?,
         );
         let pods = call("listing pods", api.list(&ListParams::default())).await?;
-        match pods
-            .iter()
-            .find(|pod| mounted_by(&pod.data["spec"]).any(|mounted| mounted == name))
-        {
+        let mounts = |pod: &&DynamicObject| mounted_by(&pod.data["spec"]).any(|one| one == name);
+        let (ended, others): (Vec<_>, Vec<_>) =
+            (pods.iter().filter(mounts)).partition(|pod| self.is_of_ended_job(pod));
+        for pod in ended {
+            let (name, params) = (pod.name_any(), DeleteParams::default());
+            call_unless(404, "deleting an ended pod", api.delete(&name, &params)).await?;
+        }
+        match others.first() {
             Some(pod) => Err(busy(format!(
                 "pod `{}` still mounts the kept claim `{name}`",
                 pod.name_any()

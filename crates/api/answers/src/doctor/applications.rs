@@ -67,14 +67,14 @@ pub(crate) fn of_transfers(app: &Value) -> Vec<Finding> {
     let [cancel, use_standby] = [Action::Cancel, Action::UseStandby].map(|it| name.command(it));
     let captured = standby_of(app).and_then(|one| one.captured_at);
     let changed = |kind: ConditionType| &kind.of(app).unwrap_or(&Value::Null)[CHANGED];
-    // A move uses up a standby at its target. The reason changes when that data grows old.
-    let is_used_up = ConditionType::StandbyCurrent
+    // During and after a move, young data stands in for the next standby. Old data has another reason.
+    let is_bridged = ConditionType::StandbyCurrent
         .of(app)
         .is_some_and(|one| one["reason"] == Reason::FirstCopy)
         && captured.is_some()
-        && transfer_of(app).is_some();
+        && app["status"]["phase"] != "Lost";
     let old = standby_trouble(app)
-        .filter(|_| !looks_lost(app) && !is_used_up)
+        .filter(|_| !looks_lost(app) && !is_bridged)
         .map(|why| {
             let finding = Finding::new(
                 format!("the standby of {name} is not current: {why}"),
@@ -215,18 +215,16 @@ mod tests {
     }
 
     #[test]
-    fn a_move_to_the_site_of_a_young_standby_is_no_finding() {
-        let progress = krake_model::transfer::Progress::default();
-        let moves =
-            json!({"from": "oslo", "to": "rome", "stage": Stage::Precopy, "progress": progress});
-        for (reason, transfer, findings) in [
-            ("FirstCopy", &moves, 0),
-            ("Aging", &moves, 1),
-            ("FirstCopy", &Value::Null, 1),
+    fn young_data_that_bridges_a_move_is_no_finding() {
+        for (reason, phase, findings) in [
+            ("FirstCopy", "Moving", 0),
+            ("FirstCopy", "Running", 0),
+            ("FirstCopy", "Lost", 1),
+            ("Aging", "Moving", 1),
         ] {
             let condition = json!({"type": "StandbyCurrent", "status": "False", "reason": reason, "message": "why"});
             let mut db = app("db", "active", &condition);
-            db["status"]["transfer"] = transfer.clone();
+            db["status"]["phase"] = phase.into();
             db["status"]["standby"] = json!({"id": "a", "site": "rome", "maxLossSeconds": 600,
                 "bytes": 1, "capturedAt": "2026-01-01T00:00:00Z"});
             assert_eq!(of_transfers(&db).len(), findings, "{db}");

@@ -61,10 +61,11 @@ pub fn objection(limit: &Schedule, others: &[Draw], new: Draw, now: Timestamp) -
         let is_over = needed > left + ROUNDING;
         // Rounding must not make the two look equal.
         let (needed, left) = ((needed * 10.0).ceil() / 10.0, (left * 10.0).floor() / 10.0);
+        let shown = (limit * 10.0).round() / 10.0;
         is_over.then(|| match time == now {
-            true => format!("it needs {needed:.1} W, and the site's power limit of {limit:.0} W leaves only {left:.1} W"),
+            true => format!("it needs {needed:.1} W, and the site's power limit of {shown} W leaves only {left:.1} W"),
             false => format!(
-                "it would still run at {}, when the site's power limit of {limit:.0} W leaves {left:.1} W of the {needed:.1} W that it needs",
+                "it would still run at {}, when the site's power limit of {shown} W leaves {left:.1} W of the {needed:.1} W that it needs",
                 time.to_seconds_string()
             ),
         })

@@ -282,13 +282,14 @@ impl Capacity {
             &self.context.federation.site,
             rest.iter().map(|one| one.1).sum::<f64>(),
         );
+        let shown = (limit * 10.0).round() / 10.0;
         let named = rest.iter().take(NAMED_MAX);
         let mut named =
             Vec::from_iter(named.map(|(name, watts)| format!("{name} ({:.0} W)", watts.max(1.0))));
         named.extend((rest.len() > NAMED_MAX).then(|| format!("{} more", rest.len() - NAMED_MAX)));
         Some((
             format!(
-                "{site} draws {sum:.1} W, above its power limit of {limit:.0} W. These neither stop nor move: {}",
+                "{site} draws {sum:.1} W, above its power limit of {shown} W. These neither stop nor move: {}",
                 named.join(", ")
             ),
             "raise the limit, or ask their users to move or stop them; one without data also stays if no other site has capacity or power for it".to_owned(),

@@ -12,6 +12,7 @@ use futures::future::{OptionFuture, join_all};
 use futures::{FutureExt as _, StreamExt as _, stream};
 use http::StatusCode;
 use krake_answers::health;
+use krake_answers::transfers::{activity, transfer_of};
 use krake_kube_api::error::escaped;
 use krake_kube_api::service::query::freshness;
 use krake_kube_api::service::with_staleness;
@@ -41,6 +42,7 @@ use krake_owner::{Memory, StoredApp, counts_as_lost, leases, wishes};
 use krake_placement::decide::{Problem, SiteState, decide, what_would_move};
 use krake_spec::expose::entrances_anywhere;
 use krake_spec::{ResolvedPolicy, cluster_kinds, validate};
+use krake_workload::jobs::JOB;
 use krake_workload::needs::Needs;
 use krake_workload::variant::{render, without_ended};
 use serde::Deserialize;
@@ -520,7 +522,13 @@ async fn appraise(parts: &ApiParts, object: &Value) -> Option<Planned> {
     let mut question = question(parts, Some(object.clone()), object.clone())?;
     question.is_why = true;
     // An application runs only after its Jobs have completed.
-    question.problem.jobs_done = object["status"]["phase"] == "Running";
+    let mut timed = krake_workload::list(&object["status"], "jobs").iter();
+    let has_open = timed.any(|job| job["state"] != "Ended");
+    question.problem.jobs_done = object["status"]["phase"] == "Running" && !has_open;
+    if has_open && question.problem.current.is_some() {
+        // Its owner keeps it for the run of a CronJob as for a Job.
+        question.problem.needs.kinds.insert(JOB.to_owned());
+    }
     let answer = tokio::time::timeout(APPRAISED_WITHIN, answer(parts, question));
     answer.await.ok()
 }
@@ -594,6 +602,8 @@ pub(super) async fn why(
         answer["moves"] = json!(now.as_ref().map(|now| &now.moves));
         if key.is_job() {
             answer["moves"] = super::jobs::MOVES.into();
+        } else if let Some(transfer) = transfer_of(&object) {
+            answer["moves"] = format!("now: {}", activity(&transfer)).into();
         } else if let Some(moves) = answer["moves"].as_str()
             && let Some(job) = super::jobs::suspended_halfway(&object)
         {

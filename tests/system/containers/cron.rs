@@ -56,8 +56,8 @@ fn the_jobs_of_a_cron_job_and_their_failures_are_seen() {
         "get applications -o yaml",
         &["name: timed-", "held: true"],
     );
-    let run = shows(node, "get jobs -l run=timed -o name", &["timed-"]);
-    let run = run.trim().trim_start_matches("job.batch/");
+    let run = shows(node, "get jobs -l run=timed --no-headers", &["Waiting"]);
+    let run = run.split(' ').next().unwrap();
     let why = succeeded(&net.krakectl(&["why", "job", run]));
     assert!(
         why.contains("power limit") && why.contains("CronJob"),

@@ -106,6 +106,8 @@ fn plain_jobs_end_before_the_stop_or_start_after_the_move(net: &Testnet) {
             says(status, "the stop waits for Job/migrate")
         });
         is_suspended(FIRST, "true");
+        let why = succeeded(&ctl(net, "why lab/objects"));
+        assert!(why.contains(&format!("is moving to {OTHER}")), "{why}");
         if is_cancelled {
             succeeded(&ctl(net, "move lab/objects --cancel"));
             is_suspended(FIRST, "false");
@@ -123,6 +125,11 @@ fn plain_jobs_end_before_the_stop_or_start_after_the_move(net: &Testnet) {
         "job.batch/late\n"
     );
     assert_eq!(in_store(app, OTHER, "cat /data/log"), "migrate\nlate\n");
+    // The pod of `migrate` is still there for its log, and mounts the kept claim.
+    let back = format!("move lab/objects --to {FIRST} --copy-data");
+    succeeded(&ctl(net, &back));
+    app.runs_only_at(FIRST);
+    assert_eq!(in_store(app, FIRST, "cat /data/log"), "migrate\nlate\n");
 }
 
 #[test]

@@ -337,6 +337,12 @@ pub(crate) fn job() -> Vec<Column> {
             .find(|end| is_true(job, end))
         {
             Some(end) => end,
+            // The run of a CronJob is shown as its cluster has it.
+            None if job["metadata"]["labels"]["krake.dev/waiting"] == "true"
+                && job["spec"]["suspend"] == true =>
+            {
+                "Waiting"
+            }
             None if job["spec"]["suspend"] == true && !is_queued => "Suspended",
             // Its site has stopped it.
             None if is_true(job, "Suspended") => "Waiting",

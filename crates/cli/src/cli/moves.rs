@@ -10,6 +10,7 @@ use krake_model::DecisionRecord;
 use krake_model::application::{Pin, PinVolumes};
 use krake_model::command::Action;
 use krake_workload::data::Claims;
+use krake_workload::list;
 use serde_json::{Value, json};
 
 use super::args::duration;
@@ -88,6 +89,26 @@ fn twice(app: &Value, to: &str) -> Option<String> {
     ))
 }
 
+/// The warning for Jobs that have begun, and that a move to `to` without their data interrupts.
+fn interrupted(app: &Value, to: &str) -> Option<String> {
+    let mut copies = list(&app["status"], "copies").iter();
+    copies.find(|copy| copy["role"] == "active" && copy["site"] != to)?;
+    let open = list(&app["status"], "unready").iter();
+    let open = open.filter(|one| one["state"] == "Running");
+    let names = open.filter_map(|one| one["name"].as_str().filter(|it| it.starts_with("Job/")));
+    let names = Vec::from_iter(names.take(5)).join(", ");
+    (!names.is_empty())
+        .then(|| format!("warning: at {to}, these start over without their completions: {names}"))
+}
+
+/// Says what a move to `to` may cost.
+fn warn(session: &Session, app: &Value, to: &str, volumes: Option<PinVolumes>) {
+    let jobs = interrupted(app, to).filter(|_| volumes != Some(PinVolumes::Copy));
+    for warning in volumes.and_then(|_| twice(app, to)).into_iter().chain(jobs) {
+        session.ui.note(&warning);
+    }
+}
+
 /// Runs the command.
 ///
 /// # Errors
@@ -138,9 +159,7 @@ pub async fn run(session: &Session, arguments: &MoveArgs) -> Outcome {
     let unpin = key.command(Action::Unpin);
     let pinned = format!("{title} is pinned to {site}, until {unpin}");
     session.ui.out(&pinned)?;
-    if let Some(warning) = volumes.and_then(|_| twice(&app, site)) {
-        session.ui.note(&warning);
-    }
+    warn(session, &app, site, volumes);
     let why = session.client.why(&key).await?;
     // A move that has begun has used up the user's word, so a new decision would refuse it.
     let has_begun = why.decision.as_ref().is_some_and(|decision| {
@@ -194,4 +213,17 @@ pub async fn run(session: &Session, arguments: &MoveArgs) -> Outcome {
         session.ui.note(&hint);
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_move_names_the_jobs_that_it_interrupts() {
+        let app = json!({"status": {"copies": [{"site": "oslo", "role": "active"}], "unready": [
+            {"name": "Job/sweep", "state": "Running"}, {"name": "Job/old", "state": "Failed"}]}});
+        assert!(interrupted(&app, "rome").unwrap().ends_with(": Job/sweep"));
+        assert_eq!(interrupted(&app, "oslo"), None);
+    }
 }

@@ -1,6 +1,7 @@
 //! The beginning of `why`: the present state, the dated reason, and the outlook.
 
 use krake_answers::health::HealthState;
+use krake_model::application::{CopyRole, CopyStatus};
 use krake_model::command::Action;
 use krake_model::decision::{DecisionRecord, Target};
 use krake_model::jobs::{JobState, JobStatus};
@@ -48,6 +49,16 @@ fn headline(app: &AppKey, why: &Why) -> String {
         .health
         .as_ref()
         .map(|one| (one.state, one.phase.as_str()));
+    // Until a move with data commits, the chosen site has no copy.
+    let mut active = why.copies.iter().filter(|one| one.role == CopyRole::Active);
+    let is_elsewhere = |one: &&CopyStatus| {
+        let mut chosen = records.iter().filter_map(|one| one.chosen.as_ref());
+        why.slots.is_empty() && chosen.any(|to| to.site != one.site)
+    };
+    let sites = match active.find(is_elsewhere) {
+        Some(copy) if health.is_some_and(|one| one.1 != "Moving") => Some(copy.site.clone()),
+        _ => sites,
+    };
     let state = match (sites, health) {
         (Some(at), Some((HealthState::Unknown, _))) => format!("was last seen at {at}, and its state is unknown"),
         (None, Some((HealthState::Unknown, _))) => "is in an unknown state".to_owned(),

@@ -195,6 +195,8 @@ await busybox nslookup -type=a kubernetes.default.svc.cluster.local "$ADDRESS"
 # After a restart the API still has the old state of the pod, so ask the guard's container itself.
 ! "$HAS_GUARD" ||
   await kubectl exec --namespace krake-guard deployment/krake-guard -- krake-node --version
+# A node finds the image of movers through this Lease.
+! "$HAS_GUARD" || await kubectl get lease --namespace kube-system krake-guard
 await kubectl get serviceaccount default
 touch ready
 

@@ -220,10 +220,14 @@ fn shop(version: u32, worker: &str) -> String {
     let store = format!(
         "[ $(cat /data/format || echo 0) -le {version} ]; echo {version} > /data/format; sleep inf"
     );
+    // Without a probe, a container that crashes is ready for moments.
+    let mut worker = deployment("worker", worker);
+    worker["spec"]["template"]["spec"]["containers"][0]["readinessProbe"] =
+        json!({"exec": {"command": ["true"]}, "initialDelaySeconds": 2, "periodSeconds": 1});
     let manifests = [
         claim(),
         deployment("store", &store),
-        deployment("worker", worker),
+        worker,
         job("seed", "echo first >> /data/rows"),
     ];
     json!({"apiVersion": "krake.dev/v1", "kind": "Application", "metadata": {"name": "db"},

@@ -5,7 +5,6 @@ mod data;
 use std::time::Duration;
 
 use clap::Args;
-use krake_answers::transfers::excused;
 use krake_model::DecisionRecord;
 use krake_model::application::{Pin, PinVolumes};
 use krake_model::command::Action;
@@ -89,14 +88,23 @@ fn twice(app: &Value, to: &str) -> Option<String> {
     ))
 }
 
+/// The names of some entries of `status.unready`.
+fn unready_names(app: &Value, is_meant: impl Fn(&Value) -> bool) -> String {
+    let all = list(&app["status"], "unready").iter();
+    let names = all.filter_map(|one| one["name"].as_str().filter(|_| is_meant(one)));
+    Vec::from_iter(names).join(", ")
+}
+
 /// The warning for Jobs that have begun, and that a move to `to` without their data interrupts.
 fn interrupted(app: &Value, to: &str) -> Option<String> {
     let mut copies = list(&app["status"], "copies").iter();
     copies.find(|copy| copy["role"] == "active" && copy["site"] != to)?;
-    let open = list(&app["status"], "unready").iter();
-    let open = open.filter(|one| one["state"] == "Running");
-    let names = open.filter_map(|one| one["name"].as_str().filter(|it| it.starts_with("Job/")));
-    let names = Vec::from_iter(names.take(5)).join(", ");
+    let is_job = |one: &Value| {
+        one["name"]
+            .as_str()
+            .is_some_and(|it| it.starts_with("Job/"))
+    };
+    let names = unready_names(app, |one| one["state"] == "Running" && is_job(one));
     (!names.is_empty())
         .then(|| format!("warning: at {to}, these start over without their completions: {names}"))
 }
@@ -195,14 +203,10 @@ pub async fn run(session: &Session, arguments: &MoveArgs) -> Outcome {
             &Deadline::new(arguments.timeout, TIMEOUT),
         )
         .await?;
-        if let Some(names) = session
-            .client
-            .get(&path)
-            .await
-            .ok()
-            .as_ref()
-            .and_then(excused)
-        {
+        // A container that crashes loses its excuse for moments, so that is not asked for again.
+        let app = session.client.get(&path).await.unwrap_or_default();
+        let names = unready_names(&app, |one| one["state"] != "Running");
+        if !names.is_empty() && (volumes.is_some() || arguments.cancel) {
             session.ui.note(&format!(
                 "warning: {name} is at {site}. Not ready, as before the move: {names}"
             ));

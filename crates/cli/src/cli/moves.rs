@@ -203,7 +203,7 @@ pub async fn run(session: &Session, arguments: &MoveArgs) -> Outcome {
             &Deadline::new(arguments.timeout, TIMEOUT),
         )
         .await?;
-        // A container that crashes loses its excuse for moments, so that is not asked for again.
+        // `isExcused` flickers in a crash loop, so the warning names all that is not ready.
         let app = session.client.get(&path).await.unwrap_or_default();
         let names = unready_names(&app, |one| one["state"] != "Running");
         if !names.is_empty() && (volumes.is_some() || arguments.cancel) {

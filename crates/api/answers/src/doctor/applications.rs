@@ -67,7 +67,7 @@ pub(crate) fn of_transfers(app: &Value) -> Vec<Finding> {
     let [cancel, use_standby] = [Action::Cancel, Action::UseStandby].map(|it| name.command(it));
     let captured = standby_of(app).and_then(|one| one.captured_at);
     let changed = |kind: ConditionType| &kind.of(app).unwrap_or(&Value::Null)[CHANGED];
-    // During and after a move, young data stands in for the next standby. Old data has another reason.
+    // A move leaves recent data until the next standby exists. Later the reason becomes `Aging`.
     let is_bridged = ConditionType::StandbyCurrent
         .of(app)
         .is_some_and(|one| one["reason"] == Reason::FirstCopy)

@@ -3,7 +3,7 @@ import type { Flow, Pin } from '../map/Map.svelte';
 import { GREY, badnessOf, shade } from './colors';
 import { count } from './format';
 import { ago, live } from './live.svelte';
-import type { App, Site } from './types';
+import type { Site } from './types';
 import { measure } from './words';
 
 const CUT_OFF = ['Suspect', 'Lost', 'Restarting', 'Unknown'];
@@ -86,11 +86,3 @@ export function flowsOf(moves: { from: string | null; to: string; isActive: bool
   }
   return [...flows.values()];
 }
-
-/** The moves of an application that are under way. A copy without a successor is not one. */
-export const movesOf = ({ copies }: App) =>
-  copies.flatMap((old) => {
-    if (old.role !== 'outgoing') return [];
-    const next = copies.find(({ role, slot }) => role === 'active' && slot === old.slot);
-    return next ? [{ from: old.site, to: next.site }] : [];
-  });

@@ -74,9 +74,11 @@ export interface AppKey {
 /** A move with data in the row of an application. */
 export interface AppTransfer {
   activity: string;
+  from: string;
   numbers: string;
   /** How far the present pass is. */
   percent: number;
+  to: string;
 }
 
 /**

@@ -1,7 +1,7 @@
 <!-- @component The sites of an application, with those that it is leaving. -->
 <script lang="ts">
+  import { movesOf } from '../lib/moves';
   import { links } from '../lib/route.svelte';
-  import { movesOf } from '../lib/sites';
   import type { App } from '../lib/types';
 
   let { app, most = Infinity }: { app: App; most?: number } = $props();

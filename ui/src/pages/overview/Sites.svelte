@@ -4,7 +4,8 @@
   import { count } from '../../lib/format';
   import { live } from '../../lib/live.svelte';
   import { links, route } from '../../lib/route.svelte';
-  import { flowsOf, lastHeard, metricOr, movesOf, rank, stateOf } from '../../lib/sites';
+  import { movesOf } from '../../lib/moves';
+  import { flowsOf, lastHeard, metricOr, rank, stateOf } from '../../lib/sites';
   import { metricName, metricNames } from '../../lib/words';
   import RankedMap from '../../map/RankedMap.svelte';
   import Card from '../../parts/Card.svelte';

@@ -194,6 +194,8 @@ fn row(app: &AppKey, object: &Value, version: Revision, health: Health) -> event
             percent: (one.progress.done_bytes.saturating_mul(100)
                 / one.progress.total_bytes.max(1))
             .min(100),
+            from: one.from,
+            to: one.to,
         }),
         move_trouble: transfers::failure(object)
             .or_else(|| transfers::too_slow(object))

@@ -237,6 +237,8 @@ pub(crate) struct App {
 #[derive(Serialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct AppTransfer {
+    pub(super) from: String,
+    pub(super) to: String,
     pub(super) activity: String,
     pub(super) numbers: String,
     /// How far the present pass is.

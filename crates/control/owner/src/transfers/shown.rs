@@ -14,6 +14,9 @@ use crate::status::{EventDraft, condition};
 use crate::world::World;
 use crate::{Memory, StoredApp};
 
+/// How long the next standby may wait after a move, counted from when the application is ready.
+const SETTLING_TIME: Duration = Duration::from_secs(120);
+
 /// The status, reason and message of a condition.
 type Said = (bool, Reason, String);
 
@@ -253,6 +256,30 @@ fn started(app: &StoredApp, copied: &Copied, source: &str, reason: Reason) -> Op
     Some((true, reason, message))
 }
 
+/// Whether the delay of a new standby is more than the wait for a move to end or a mover to start.
+fn is_lasting(app: &StoredApp, memory: &Memory, world: &dyn World) -> bool {
+    let ready = app
+        .status
+        .conditions
+        .iter()
+        .find(|one| one.kind == ConditionType::Ready && one.status == "True");
+    let since =
+        ready.and_then(|one| serde_json::from_value(one.last_transition_time.as_str().into()).ok());
+    if since.is_some_and(|at| Duration::from_millis(world.now().millis_since(at)) > SETTLING_TIME) {
+        return true;
+    }
+    let Some(next) = standby::refreshed(app, memory) else {
+        // An old copy or transfer bars its site only until it has ended.
+        let transfers = app.assigned().into_iter().flat_map(|one| &one.transfers);
+        let mut used = transfers
+            .map(|one| &one.to)
+            .chain(app.copies().map(|one| &one.target));
+        return ready.is_some() && used.all(|at| app.active().is_some_and(|own| own.target == *at));
+    };
+    let problem = memory.transfers.problem(app, next);
+    !is_alive(app, world, &next.to) || problem.is_some_and(|one| one.is_permanent)
+}
+
 fn current(app: &StoredApp, memory: &Memory, world: &dyn World) -> Option<Said> {
     let policy = app.policy.data.standby.as_ref()?;
     if let Some((_, text)) = alarm::open(app) {
@@ -304,6 +331,10 @@ fn current(app: &StoredApp, memory: &Memory, world: &dyn World) -> Option<Said> 
             Reason::Aging,
             ", and will soon be older than `standby.maxLoss`",
         )
+    } else if standby.kept.is_some() && !is_alive(app, world, to) {
+        (Reason::RefreshFailed, ", but that site does not answer")
+    } else if standby.kept.is_some() && delay.is_some() && is_lasting(app, memory, world) {
+        (Reason::RefreshFailed, ", and no new one can be made")
     } else if standby.kept.is_some() {
         // Clients wait for this condition to know that refreshes work.
         (

@@ -18,13 +18,27 @@ impl Play {
         }
     }
 
-    /// Moves the application to its standby's site, which dies before there is a new standby.
-    fn lose_after_move(&mut self, pause: i64) {
+    /// Reports a ready copy until the assignment no longer changes.
+    fn settle_at(&mut self, site: u8) {
+        let mut epoch = None;
+        while std::mem::replace(&mut epoch, self.app.epoch()) != epoch {
+            self.runs_at(site);
+        }
+        self.show();
+    }
+
+    /// Moves the application to its standby's site.
+    fn move_to_standby(&mut self) {
         self.movers(|_| ());
         self.ask("site3", "copy");
         self.reach_last_pass();
         self.app.kept = vec![self.volume("Moved")];
         self.movers(|_| ());
+    }
+
+    /// The same, and that site dies before there is a new standby.
+    fn lose_after_move(&mut self, pause: i64) {
+        self.move_to_standby();
         self.runs_at(3);
         self.pass(1000 * (pause + 130));
         self.world
@@ -32,6 +46,47 @@ impl Play {
             .insert(node(3), Duration::from_secs(130));
         self.show();
     }
+}
+
+#[test]
+fn old_volumes_bridge_a_move_only_while_the_next_standby_can_be_made() {
+    let moved = |no_transfers: Option<&str>| {
+        let mut play = database(json!({"standby": {"every": "5m", "maxLoss": "1h"}}));
+        play.move_to_standby();
+        for site in &mut play.world.sites[..2] {
+            site.no_transfers = no_transfers.map(Into::into);
+        }
+        play.movers(|_| ());
+        play.report(1, ReportedState::Gone);
+        play.settle_at(3);
+        play
+    };
+    let check = |play: &Play, reason: &str, why: &str| {
+        let said = play.says("StandbyCurrent");
+        let start = format!("False {reason} its standby at site1, the old volumes");
+        assert!(said.starts_with(&start) && said.contains(why), "{said}");
+    };
+    check(&moved(Some("no mover")), "RefreshFailed", "no mover");
+
+    let mut play = moved(None);
+    play.movers(|report| report.captured_at = None);
+    play.settle_at(3);
+    for (pause, reason) in [(110_000, "FirstCopy"), (11_000, "RefreshFailed")] {
+        play.pass(pause);
+        play.movers(|report| {
+            report.captured_at = None;
+            report.problem = Some(Problem {
+                message: "its pod is pending".into(),
+                is_permanent: false,
+            });
+        });
+        check(&play, reason, "its pod is pending");
+    }
+    play.movers(|report| report.captured_at = None);
+    check(&play, "FirstCopy", "has not ended");
+    play.world.lost.insert(node(1));
+    play.show();
+    check(&play, "RefreshFailed", "that site does not answer");
 }
 
 #[test]

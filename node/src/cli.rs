@@ -447,7 +447,12 @@ fn execute(arguments: Arguments) -> anyhow::Result<()> {
             runtime.block_on(guard(kubeconfig.as_deref(), context, listen))?;
         }
         Command::Mover(command) => runtime.block_on(mover::run(command))?,
-        Command::Gateway { remove, flags } => {
+        Command::Gateway {
+            restart: true,
+            flags,
+            ..
+        } => gateway::restart(&load(arguments.config, &flags)?, say_line)?,
+        Command::Gateway { remove, flags, .. } => {
             runtime.block_on(run_gateway(arguments.config, &flags, remove))?
         }
         Command::Config {

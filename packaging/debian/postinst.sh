@@ -27,8 +27,16 @@ if [ ! -d /run/systemd/system ]; then
   exit 0
 fi
 systemctl daemon-reload || true
+
+# Restarts a running gateway without closing its ports, if the host's policy allows restarts.
+hand_over() {
+  [ "$1" = krake-gateway.service ] && systemctl is-active --quiet "$1" &&
+    { [ ! -x /usr/sbin/policy-rc.d ] || /usr/sbin/policy-rc.d "$1" try-restart; } || return 1
+  krake-node gateway --restart || { echo "restarting $1 with systemctl instead" >&2 && false; }
+}
+
 # One after the other, so that the new gateway gets its routes at once.
 for unit in krake-node.service krake-gateway.service; do
-  deb-systemd-invoke try-restart $unit ||
+  hand_over $unit || deb-systemd-invoke try-restart $unit ||
     echo "$unit did not start again; 'journalctl -u $unit' says why" >&2
 done

@@ -210,6 +210,12 @@ pub(super) enum Command {
         /// backend
         #[arg(long)]
         remove: bool,
+        /// Restart the running gateway without closing its ports
+        ///
+        /// Run it as root. New connections wait for the new gateway, and open ones get 3 s to end.
+        /// If systemd does not run the gateway, start the new one yourself.
+        #[arg(long, conflicts_with = "remove")]
+        restart: bool,
         /// Any configuration key, as --KEY VALUE
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         flags: Vec<String>,

@@ -1,6 +1,8 @@
 //! `krake-node gateway`: runs a backend's gateway, and asks the site's node for its routes.
 
-use std::path::Path;
+mod restart;
+
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +16,7 @@ use serde_json::Value;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
 
+pub use self::restart::restart;
 use crate::open_files;
 
 /// How long the node may take to answer. It holds a poll for two seconds.
@@ -36,6 +39,13 @@ struct Node {
 fn read(key: &str, file: &Path) -> anyhow::Result<String> {
     std::fs::read_to_string(file)
         .with_context(|| format!("`gateway.{key}`: cannot read {}", file.display()))
+}
+
+fn section(config: &Config) -> Result<krake_gateway::config::Config, ConfigError> {
+    config.gateway.clone().ok_or_else(|| ConfigError::Invalid {
+        key: "gateway",
+        problem: "is not in the configuration: add a section [gateway]; `krake-node config keys` lists its keys".to_owned(),
+    })
 }
 
 impl Node {
@@ -89,6 +99,11 @@ impl Node {
                 .transpose()?,
             backend,
         })
+    }
+
+    /// The directory with the gateway's key and routes.
+    fn directory(&self, config: &Config) -> PathBuf {
+        config.node.data_dir.join("gateways").join(&self.backend)
     }
 
     /// Returns the body of the answer, if it has one.
@@ -153,10 +168,7 @@ impl Node {
 /// # Errors
 /// When the configuration has no gateway, or its files or ports cannot be used.
 pub async fn run(config: &Config) -> anyhow::Result<()> {
-    let own = config.gateway.clone().ok_or_else(|| ConfigError::Invalid {
-        key: "gateway",
-        problem: "is not in the configuration: add a section [gateway]; `krake-node config keys` lists its keys".to_owned(),
-    })?;
+    let own = section(config)?;
     let (mut terminate, mut interrupt) = (
         signal(SignalKind::terminate())?,
         signal(SignalKind::interrupt())?,
@@ -164,8 +176,7 @@ pub async fn run(config: &Config) -> anyhow::Result<()> {
     // A closed terminal, or a reload that was meant for the node, must not end all connections.
     let _hangup = signal(SignalKind::hangup())?;
     let node = Node::of(config)?;
-    let directory = config.node.data_dir.join("gateways").join(&node.backend);
-    let gateway = Gateway::start(own, &directory, open_files::raise())?;
+    let gateway = Gateway::start(own, &node.directory(config), open_files::raise())?;
     info!(backend = node.backend, "the gateway runs");
     tokio::select! {
         () = node.follow(&gateway) => {}

@@ -194,6 +194,34 @@ fn packages_are_installed_upgraded_removed_and_purged() {
 }
 
 #[test]
+fn an_upgrade_keeps_the_ports_of_the_gateway_open() {
+    let root = Root::new();
+    root.run(INSTALL);
+    root.run(
+        r#"printf '%s\n' 'site.name = "oslo"' 'node.data_dir = "/var/lib/krake"' '[gateway]' \
+            'zone = "apps.test"' 'listen = ["127.0.0.1:7445"]' 'http = ["127.0.0.1:8080"]' \
+            'dns = ["127.0.0.1:5353"]' >/etc/krake/node.toml"#,
+    );
+    // The client connects while no gateway runs.
+    let calls = root.calls_of(&format!(
+        r#"timeout 120 bash -ec '
+        ({AS_KRAKE} krake-node gateway) & old=$!
+        until (: </dev/tcp/127.0.0.1/8080) 2>/dev/null; do sleep 0.1; done
+        {INSTALL} & upgrade=$!
+        wait $old
+        exec 3<>/dev/tcp/127.0.0.1/8080
+        printf "GET / HTTP/1.1\r\nHost: nothing.test\r\n\r\n" >&3
+        ({AS_KRAKE} krake-node gateway) &
+        head -n 1 <&3 >/tmp/answer
+        wait $upgrade'"#
+    ));
+    assert_eq!(root.run("cat /tmp/answer"), "HTTP/1.1 404 Not Found\r\n");
+    assert_eq!(calls, "daemon-reload\ntry-restart krake-node.service\n");
+    let said = root.run("! krake-node gateway --restart 2>&1");
+    assert!(said.contains("nothing was restarted"), "{said}");
+}
+
+#[test]
 fn setup_replaces_the_configuration_of_the_package_and_the_site_is_backed_up() {
     let root = Root::new();
     root.run(INSTALL);

@@ -8,7 +8,7 @@
 //!
 //! For HTTPS, `acme` orders the `certificates` that the routes ask for, and all gateways answer its
 //! `challenges`. Each `failure` has a cause, which `usage` counts for its application. `checks`
-//! tells the node when a new machine serves.
+//! tells the node when a new machine serves. A `handover` keeps the ports open during a restart.
 
 mod acme;
 mod certificates;
@@ -18,6 +18,7 @@ mod choice;
 pub mod config;
 mod dns;
 mod failure;
+mod handover;
 mod keys;
 mod links;
 mod meters;
@@ -53,6 +54,7 @@ use tracing::warn;
 use self::acme::Acme;
 use self::certificates::Certificates;
 use self::config::Config;
+pub use self::handover::Handover;
 pub use self::keys::Keys;
 use self::links::Peers;
 use self::meters::{Entrypoint, Meters};
@@ -100,6 +102,7 @@ pub struct Gateway {
     peers: Peers,
     avoided: choice::Avoided,
     ports: Mutex<Ports>,
+    inherited: handover::Inherited,
     pool: web::Pool,
     slots: Arc<Slots>,
     meters: Arc<Meters>,
@@ -113,9 +116,9 @@ pub struct Gateway {
     answered: Mutex<BTreeSet<String>>,
     /// See [`Poll::intruded`].
     intruded: Mutex<BTreeMap<String, Instant>>,
-    /// Closes the ports.
+    /// Closes the ports for clients.
     stop: CancellationToken,
-    /// Closes the control links, which open connections need to their end.
+    /// Closes the control links and the port for links, which open connections need to their end.
     ended: CancellationToken,
 }
 
@@ -166,6 +169,7 @@ impl Gateway {
             peers: Peers::default(),
             avoided: choice::Avoided::default(),
             ports: Mutex::new(Ports::remembering(stored.ports)),
+            inherited: handover::Inherited::default(),
             pool: web::Pool::default(),
             slots: Slots::new(open_files),
             meters: Arc::default(),
@@ -175,8 +179,11 @@ impl Gateway {
             stop: CancellationToken::new(),
             ended: CancellationToken::new(),
         });
-        gateway.install(stored.routes);
-        if let Err(error) = gateway.listen() {
+        let opened = gateway.inherited.during(directory, || {
+            gateway.install(stored.routes);
+            gateway.listen()
+        });
+        if let Err(error) = opened {
             gateway.stop.cancel();
             gateway.ended.cancel();
             return Err(error);
@@ -228,14 +235,16 @@ impl Gateway {
                 "`gateway.{key}`: cannot listen at {at}; choose another address, or stop the process that uses it (ports below 1024 need CAP_NET_BIND_SERVICE)"
             )
         };
-        let open =
-            |key, at, entrypoint| sockets::listen(at, entrypoint).with_context(|| failed(key, at));
+        let open = |key, at, entrypoint| {
+            self.bind_tcp(at, entrypoint)
+                .with_context(|| failed(key, at))
+        };
         let stop = || self.stop.clone();
         for at in &config.listen {
             self.accept(
                 open("listen", *at, Entrypoint::Link)?,
                 Entrypoint::Link,
-                stop(),
+                self.ended.clone(),
                 links::serve,
             );
         }
@@ -262,7 +271,7 @@ impl Gateway {
                 stop(),
                 dns::serve_tcp,
             );
-            let socket = sockets::bind_udp(*at).with_context(|| failed("dns", *at))?;
+            let socket = self.bind_udp(*at).with_context(|| failed("dns", *at))?;
             tokio::spawn(
                 stop().run_until_cancelled_owned(dns::serve_udp(Arc::clone(self), socket)),
             );
@@ -358,9 +367,13 @@ impl Gateway {
     pub async fn stop(&self) {
         self.stop.cancel();
         let begun = Instant::now();
-        while !self.slots.is_idle() && begun.elapsed() < DRAIN_TIME {
+        // The pause comes first, because another thread may be accepting a last connection.
+        while begun.elapsed() < DRAIN_TIME {
             self.pool.clear();
             tokio::time::sleep(Duration::from_millis(20)).await;
+            if self.slots.is_idle() {
+                break;
+            }
         }
         self.ended.cancel();
     }

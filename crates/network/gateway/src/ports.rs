@@ -8,7 +8,7 @@ use tokio_util::sync::DropGuard;
 
 use crate::meters::Entrypoint;
 use crate::slots::SHARE;
-use crate::{Gateway, sockets, streams};
+use crate::{Gateway, streams};
 
 /// How many ports in use a gateway passes over when it looks for a free one.
 const TRIES_MAX: usize = 100;
@@ -72,7 +72,7 @@ impl Ports {
                 continue;
             }
             let listener = match range.ports.contains(&port) {
-                true => sockets::listen((range.address, port).into(), Entrypoint::Tcp),
+                true => gateway.bind_tcp((range.address, port).into(), Entrypoint::Tcp),
                 false => Err(std::io::Error::other(
                     "it is not among those of `gateway.tcp`",
                 )),
@@ -128,7 +128,9 @@ impl Ports {
             let bind = |port| {
                 Some((
                     port,
-                    sockets::listen((range.address, port).into(), Entrypoint::Pods).ok()?,
+                    gateway
+                        .bind_tcp((range.address, port).into(), Entrypoint::Pods)
+                        .ok()?,
                 ))
             };
             let Some((port, listener)) = before

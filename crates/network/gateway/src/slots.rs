@@ -76,9 +76,10 @@ impl Slots {
         })
     }
 
-    /// Whether no application has a socket.
+    /// Whether no application has a socket, and no client is about to name one.
     pub(crate) fn is_idle(&self) -> bool {
-        self.state.lock().used == 0
+        let state = self.state.lock();
+        state.used == 0 && state.newcomers[0].is_empty()
     }
 
     /// Takes `count` sockets for the destination of this id, if it may have more.

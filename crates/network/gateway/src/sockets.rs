@@ -37,31 +37,6 @@ fn tune(socket: &Socket) -> io::Result<()> {
     socket.set_tcp_nodelay(true)
 }
 
-fn open(at: SocketAddr, kind: Type) -> io::Result<Socket> {
-    let socket = Socket::new(Domain::for_address(at), kind.nonblocking(), None)?;
-    if at.is_ipv6() {
-        socket.set_only_v6(true)?;
-    }
-    Ok(socket)
-}
-
-/// Opens a port. Its connections inherit the options.
-pub(crate) fn listen(at: SocketAddr, entrypoint: Entrypoint) -> io::Result<TcpListener> {
-    let socket = open(at, Type::STREAM)?;
-    tune(&socket)?;
-    socket.set_tcp_user_timeout((entrypoint == Entrypoint::Http).then_some(UNREAD_TIME))?;
-    socket.set_reuse_address(true)?;
-    socket.bind(&at.into())?;
-    socket.listen(4096)?;
-    TcpListener::from_std(socket.into())
-}
-
-pub(crate) fn bind_udp(at: SocketAddr) -> io::Result<UdpSocket> {
-    let socket = open(at, Type::DGRAM)?;
-    socket.bind(&at.into())?;
-    UdpSocket::from_std(socket.into())
-}
-
 pub(crate) async fn dial(at: impl ToSocketAddrs) -> io::Result<TcpStream> {
     let stream = TcpStream::connect(at).await?;
     tune(&SockRef::from(&stream))?;
@@ -79,6 +54,36 @@ pub(crate) fn abort(socket: &TcpStream) {
 }
 
 impl Gateway {
+    fn bind(&self, at: SocketAddr, kind: Type) -> io::Result<Socket> {
+        if let Some(socket) = self.inherited.take(at, kind) {
+            return Ok(socket);
+        }
+        let socket = Socket::new(Domain::for_address(at), kind.nonblocking(), None)?;
+        if at.is_ipv6() {
+            socket.set_only_v6(true)?;
+        }
+        socket.set_reuse_address(kind == Type::STREAM)?;
+        socket.bind(&at.into())?;
+        Ok(socket)
+    }
+
+    /// Opens a port. Its connections inherit the options.
+    pub(crate) fn bind_tcp(
+        &self,
+        at: SocketAddr,
+        entrypoint: Entrypoint,
+    ) -> io::Result<TcpListener> {
+        let socket = self.bind(at, Type::STREAM)?;
+        tune(&socket)?;
+        socket.set_tcp_user_timeout((entrypoint == Entrypoint::Http).then_some(UNREAD_TIME))?;
+        socket.listen(4096)?;
+        TcpListener::from_std(socket.into())
+    }
+
+    pub(crate) fn bind_udp(&self, at: SocketAddr) -> io::Result<UdpSocket> {
+        UdpSocket::from_std(self.bind(at, Type::DGRAM)?.into())
+    }
+
     /// Serves each connection of a port in a task of its own, until `end`.
     pub(crate) fn accept<F: Future<Output = ()> + Send + 'static>(
         self: &Arc<Self>,

@@ -2,6 +2,7 @@
 
 mod calls;
 mod https;
+mod restarts;
 mod several;
 mod web;
 mod zone;

@@ -14,6 +14,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use http::{HeaderValue, header};
 use hyper::server::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
@@ -34,6 +35,9 @@ use crate::sockets::{self, Client};
 const HEAD_BYTES_MAX: usize = 64 * 1024;
 /// How long a client may be silent between two requests, and within the body of one.
 const IDLE_TIME: Duration = Duration::from_secs(60);
+/// How long a gateway that stops keeps idle connections. A busy client learns of the end from its
+/// next answer, so that no request meets a closed connection.
+const LAST_REQUEST_TIME: Duration = Duration::from_secs(1);
 /// The most streams of a connection with HTTP/2.
 const STREAMS_MAX: u32 = 100;
 /// The bytes that the other side of a stream may send ahead.
@@ -149,11 +153,15 @@ impl Session {
     async fn run(self: Arc<Self>, stream: impl Stream, is_h2: bool, newcomer: Newcomer) {
         let (session, stream) = (Arc::clone(&self), TokioIo::new(stream));
         let service = hyper::service::service_fn(move |request| {
-            Box::pin(
-                Arc::clone(&session)
-                    .answer(request)
-                    .map(Ok::<_, Infallible>),
-            )
+            let session = Arc::clone(&session);
+            Box::pin(Arc::clone(&session).answer(request).map(move |mut answer| {
+                if !is_h2 && session.gateway.stop.is_cancelled() {
+                    // An answer that switches protocols has this field already.
+                    let field = answer.headers_mut().entry(header::CONNECTION);
+                    field.or_insert(HeaderValue::from_static("close"));
+                }
+                Ok::<_, Infallible>(answer)
+            }))
         });
         if is_h2 {
             let connection = http2::Builder::new(TokioExecutor::new())
@@ -212,7 +220,7 @@ impl Session {
                 return Duration::ZERO;
             }
             tokio::select! {
-                () = gateway.stop.cancelled() => IDLE_TIME,
+                () = gateway.stop.cancelled().then(|()| sleep(LAST_REQUEST_TIME)) => IDLE_TIME,
                 () = self.idle() => IDLE_TIME,
                 () = self.overrun.notified() => {
                     gateway.fail(None, Cause::Limit.with("a client's connection is ended"));

@@ -30,6 +30,9 @@ const REUSE_TIME: Duration = Duration::from_secs(4);
 /// How long it may have been idle for a request that cannot be sent again. That one would be lost
 /// if the server closed the connection at the same moment.
 const FRESH_TIME: Duration = Duration::from_millis(500);
+/// How long a connection through another gateway takes such requests. If that gateway stops, it
+/// ends the connection after [`crate::DRAIN_TIME`], and they must be answered by then.
+const LINK_REUSE_TIME: Duration = Duration::from_millis(1500);
 /// How often a request is sent, if its connection fails and it is safe to send it again.
 const TRIES_MAX: usize = 4;
 /// The most fields of an answer. The parser prepares room for all of them each time.
@@ -64,8 +67,8 @@ impl Connection {
         }
     }
 
-    fn is_usable(&self, now: Instant) -> bool {
-        now - self.made < REUSE_TIME && self.is_ready()
+    fn is_usable(&self, now: Instant, age_max: Duration) -> bool {
+        now - self.made < age_max && self.is_ready()
     }
 
     /// Keeps it for another request to the destination of this id, as soon as it can take one.
@@ -119,18 +122,17 @@ pub(crate) struct Pool(Mutex<HashMap<Arc<str>, ByHop>>);
 type ByHop = HashMap<Hop, Vec<Connection>>;
 
 impl Pool {
-    fn take(
-        &self,
-        id: &str,
-        hop: &Hop,
-        version: Version,
-        idle_max: Duration,
-    ) -> Option<Connection> {
+    fn take(&self, id: &str, hop: &Hop, version: Version, only_reads: bool) -> Option<Connection> {
+        let (idle_max, age_max) = match hop {
+            _ if only_reads => (REUSE_TIME, REUSE_TIME),
+            Hop::Pod(_) => (FRESH_TIME, REUSE_TIME),
+            Hop::Gateway(..) => (FRESH_TIME, LINK_REUSE_TIME),
+        };
         let (now, mut pool) = (Instant::now(), self.0.lock());
         let idle = pool.get_mut(id)?.get_mut(hop)?;
         let fits =
             |one: &mut Connection| now - one.idle_since < idle_max && one.version() == version;
-        std::iter::from_fn(|| idle.pop_if(fits)).find(|one| one.is_usable(now))
+        std::iter::from_fn(|| idle.pop_if(fits)).find(|one| one.is_usable(now, age_max))
     }
 
     fn put(&self, id: Arc<str>, mut connection: Connection) {
@@ -149,7 +151,7 @@ impl Pool {
         let now = Instant::now();
         self.0.lock().retain(|_, hops| {
             hops.retain(|_, idle| {
-                idle.retain(|one| one.is_usable(now));
+                idle.retain(|one| one.is_usable(now, REUSE_TIME));
                 !idle.is_empty()
             });
             !hops.is_empty()
@@ -236,7 +238,6 @@ impl Gateway {
         mut request: Request<Upload>,
     ) -> Result<(Response<Incoming>, Connection), Failure> {
         let only_reads = request.method().is_safe() && request.body().is_end_stream();
-        let idle_max = if only_reads { REUSE_TIME } else { FRESH_TIME };
         let is_upgrade = request.headers().contains_key(header::UPGRADE);
         let mut tried = 0;
         loop {
@@ -246,7 +247,7 @@ impl Gateway {
             };
             // If one connection of a copy has failed, the others are probably dead, too.
             let idle = move |hop: &Hop| {
-                (tried == 0).then(|| self.pool.take(id, hop, version(hop), idle_max))?
+                (tried == 0).then(|| self.pool.take(id, hop, version(hop), only_reads))?
             };
             let attempt = move |hop: Hop| async move {
                 match idle(&hop) {

@@ -256,7 +256,18 @@ fn started(app: &StoredApp, copied: &Copied, source: &str, reason: Reason) -> Op
     Some((true, reason, message))
 }
 
-/// Whether the delay of a new standby is more than the wait for a move to end or a mover to start.
+/// Whether a move has been committed, and its new site is still starting the application.
+fn is_arriving(app: &StoredApp, world: &dyn World) -> bool {
+    app.assigned()
+        .zip(app.active())
+        .is_some_and(|(assign, copy)| {
+            let mut transfers = assign.transfers.iter();
+            transfers.any(|one| one.stage == Stage::Committed && one.to == copy.target)
+                && is_alive(app, world, &copy.target)
+        })
+}
+
+/// Whether the delay of a standby is more than the wait for a move to end or a mover to start.
 fn is_lasting(app: &StoredApp, memory: &Memory, world: &dyn World) -> bool {
     let ready = app
         .status
@@ -346,7 +357,7 @@ fn current(app: &StoredApp, memory: &Memory, world: &dyn World) -> Option<Said> 
             Reason::FirstCopy,
             "; the application is moving there, and gets a new standby afterwards",
         )
-    } else if delay.is_some() {
+    } else if delay.is_some() && (!is_arriving(app, world) || is_lasting(app, memory, world)) {
         (Reason::RefreshFailed, ", and is not being refreshed")
     } else {
         return Some((true, Reason::Refreshed, has));

@@ -55,7 +55,10 @@ impl Play {
 
     /// Both sites of the newest transfer report that they are done.
     fn movers(&mut self, change: impl Fn(&mut TransferReport)) {
-        let transfer = self.transfers().last().unwrap().clone();
+        self.movers_of(self.transfers().last().unwrap().clone(), change);
+    }
+
+    fn movers_of(&mut self, transfer: Transfer, change: impl Fn(&mut TransferReport)) {
         let mut report = TransferReport {
             id: transfer.id,
             volumes: [("data".to_owned(), Shape::default())].into(),

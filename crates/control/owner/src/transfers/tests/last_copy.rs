@@ -49,6 +49,29 @@ impl Play {
 }
 
 #[test]
+fn a_standby_at_a_third_site_stays_current_while_a_move_arrives() {
+    let mut play = database(json!({"standby": {}}));
+    play.movers(|_| ());
+    play.ask("site2", "copy");
+    play.movers(|_| ());
+    play.reach_last_pass();
+    play.movers(|_| ());
+    let standby = play.transfers()[0].clone();
+    assert_eq!([&standby.from.site, &standby.to.site], ["site2", "site3"]);
+    for (is_permanent, expected) in [(false, "True Refreshed"), (true, "False RefreshFailed")] {
+        play.movers_of(standby.clone(), |report| {
+            let message = "no bound claim".into();
+            report.problem = Some(Problem {
+                message,
+                is_permanent,
+            });
+        });
+        let said = play.says("StandbyCurrent");
+        assert!(said.starts_with(expected), "{said}");
+    }
+}
+
+#[test]
 fn old_volumes_bridge_a_move_only_while_the_next_standby_can_be_made() {
     let moved = |no_transfers: Option<&str>| {
         let mut play = database(json!({"standby": {"every": "5m", "maxLoss": "1h"}}));

@@ -117,7 +117,7 @@ pub(crate) fn of_transfers(app: &Value) -> Vec<Finding> {
     let handover = transfer_of(app).filter(|one| one.stage == Stage::Committed).and_then(|one| {
         let finding = Finding::new(
             format!("{name} is down until its data is handed over at {}", one.message?),
-            format!("{} has all of the data. In a sealed namespace, start the node of {}, or see docs/trust.md#a-move-waits-for-its-handover", one.to, one.from),
+            format!("{} has all of the data, and this usually takes seconds. If it lasts in a sealed namespace, start the node of {}, or see docs/trust.md#a-move-waits-for-its-handover", one.to, one.from),
         );
         Some(finding.rated(Severity::Critical))
     });

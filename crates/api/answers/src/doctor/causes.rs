@@ -3,6 +3,7 @@
 
 use itertools::Itertools as _;
 use krake_model::AppKey;
+use krake_model::command::Action;
 use krake_workload::data::deletion::data_of;
 use krake_workload::list;
 use serde_json::Value;
@@ -10,6 +11,7 @@ use serde_json::Value;
 use super::applications::is_at_rest;
 use super::{APPLICATIONS_MAX, Finding, Severity};
 use crate::status::{FederationStatus, SiteStatus};
+use crate::transfers::standby_of;
 
 /// How long a site must be silent before its removal is proposed. A removal cannot be taken back,
 /// and most outages are shorter.
@@ -25,6 +27,8 @@ pub struct Resident {
     /// The site of each copy, and whether that copy is meant to run.
     copies: Vec<(String, bool)>,
     has_data: bool,
+    /// The site of its standby, once that has data.
+    standby: Option<String>,
 }
 
 impl Resident {
@@ -40,6 +44,7 @@ impl Resident {
         Self {
             copies: copies.collect(),
             has_data: !data_of(app).is_empty(),
+            standby: standby_of(app).and_then(|one| one.captured_at.and(Some(one.site))),
         }
     }
 
@@ -190,6 +195,15 @@ fn of_silent(status: &FederationStatus, site: &SiteStatus, residents: &Residents
             },
         ),
     };
+    let has_standby = |one: &Resident| one.standby.as_ref().is_some_and(|at| status.is_alive(at));
+    let protected = keys(residents, |one| is_here(one) && has_standby(one));
+    if site.state == "Lost" && !protected.is_empty() {
+        let commands = Vec::from_iter(protected.iter().map(|app| app.command(Action::UseStandby)));
+        help = format!(
+            "{help}. If you cannot wait, start from the standby, which lacks the latest writes: {}",
+            named(&commands, NAMED_MAX)
+        );
+    }
     let silence = status.now.zip(site.silent_since);
     if silence.is_some_and(|(now, since)| now.millis_since(since) >= REMOVAL_AFTER_MILLIS) {
         let data = match &keys(residents, |one| one.has_data && has_copy(one))[..] {
@@ -346,9 +360,10 @@ mod tests {
 
     /// The findings with a database at paris, and an application that has left it.
     fn found(status: &FederationStatus, others: Vec<Finding>) -> Vec<Finding> {
-        let resident = |copies: &[(&str, bool)], has_data| Resident {
+        let resident = |copies: &[(&str, bool)], has_data: bool| Resident {
             copies: (copies.iter().map(|(site, is)| ((*site).to_owned(), *is))).collect(),
             has_data,
+            standby: has_data.then(|| "lund".to_owned()),
         };
         let keys = ["db", "web", "far"].map(|name| AppKey::new("shop", name));
         let residents = [
@@ -381,6 +396,8 @@ mod tests {
         assert_eq!(lost.applications, ["shop/db", "shop/web", "shop/far"]);
         assert_eq!(lost.impact.last().unwrap(), "its standby is old");
         assert!(!lost.help.contains("delete"), "{}", lost.help);
+        let start = AppKey::new("shop", "db").command(Action::UseStandby);
+        assert!(lost.help.ends_with(&format!("writes: {start}")));
         assert_eq!(
             only(found(&status(&[("lund", 1)]), Vec::new())).severity,
             Severity::Major

@@ -361,7 +361,7 @@ pub(super) fn volume() -> Vec<Column> {
         age(),
         Column::computed(
             "Instant",
-            "The time of its data. Volumes of one application, site and instant belong together.",
+            "When its site stopped using it; its data is no newer. Volumes of one application, site and instant belong together.",
             |volume| match serde_json::from_value::<krake_model::Timestamp>(
                 volume["spec"]["since"].clone(),
             ) {

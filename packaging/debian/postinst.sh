@@ -32,7 +32,8 @@ systemctl daemon-reload || true
 hand_over() {
   [ "$1" = krake-gateway.service ] && systemctl is-active --quiet "$1" &&
     { [ ! -x /usr/sbin/policy-rc.d ] || /usr/sbin/policy-rc.d "$1" try-restart; } || return 1
-  krake-node gateway --restart || { echo "restarting $1 with systemctl instead" >&2 && false; }
+  # Its failure is only a note, because the plain restart follows.
+  krake-node gateway --restart 2>&1 || { echo "restarting $1 with systemctl instead" && false; }
 }
 
 # One after the other, so that the new gateway gets its routes at once.

@@ -74,6 +74,19 @@ fn journey(seed: u64) {
     for site in net.sites() {
         succeeded(&site.apply_in_cluster(&kind));
     }
+    // A site that announces the kind between `plan` and `apply` would change the decision.
+    for site in net.sites() {
+        site.watch(
+            &["sites"],
+            "all sites serve the kind",
+            SETTLES_WITHIN,
+            |list| {
+                let mut all = list["items"].as_array()?.iter();
+                all.all(|one| one.to_string().contains("/Gauge"))
+                    .then_some(())
+            },
+        );
+    }
     let (shell, mut sites) = (&Shell::new(net), Sites::default());
     let mut teams = Vec::from_iter((0..TEAMS).map(|number| Team::draw(number, &mut dice)));
     teams.iter().for_each(|team| team.prepare(net, shell));

@@ -544,9 +544,9 @@ async fn until_gone(api: &Api<DynamicObject>, name: &str) {
 
 /// Measure Krake, compared with etcd or with the API servers of the sites
 ///
-/// Run it with `cargo run --profile production -p krake-tests --bin krake-bench`. Each scenario
-/// prints rows for docs/internals/benchmarks.md. All scenarios take over two hours; do not use
-/// the machine for anything else meanwhile.
+/// Run it with `cargo run --release -p krake-tests --features bench --bin krake-bench`. Each
+/// scenario prints rows for docs/internals/benchmarks.md. All scenarios take over two hours; do not
+/// use the machine for anything else meanwhile.
 #[derive(Debug, Parser)]
 #[command(version, args_conflicts_with_subcommands = true)]
 struct Arguments {

@@ -189,16 +189,21 @@ fn kubectl_creates_in_protobuf_and_reads_the_schemas() {
 fn kubectl_watches() {
     let scratch = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(&scratch.path().join("paris"));
+    let file = cluster.file("web", &[deployment("x:1", &json!({}))]);
+    cluster.ok(&format!("apply -f {file}"));
+    cluster.ok("rollout status deploy/web --timeout=30s");
     // The watch ends by itself, and so does reading from it.
     let mut watch = cluster
-        .command("get pods -w --output-watch-events --request-timeout=30s")
+        .command("get pods -w --output-watch-events --no-headers --request-timeout=30s")
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
-    let file = cluster.file("web", &[deployment("x:1", &json!({}))]);
-    cluster.ok(&format!("apply -f {file}"));
+    let mut lines = BufReader::new(watch.stdout.take().unwrap()).lines();
+    // Only changes after kubectl's initial list arrive as events.
+    assert_eq!(lines.by_ref().take(2).count(), 2);
+    cluster.ok("scale deploy/web --replicas=3");
     let mut seen = Vec::new();
-    for line in BufReader::new(watch.stdout.take().unwrap()).lines() {
+    for line in lines {
         seen.push(line.unwrap());
         if seen.last().is_some_and(|line| line.contains("Running")) {
             break;

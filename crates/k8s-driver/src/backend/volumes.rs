@@ -264,7 +264,7 @@ impl Inner {
         if claim.metadata.deletion_timestamp.is_none() {
             self.rename(&api, &claim, &name).await?;
         }
-        Self::has_gone(&api, &claim).await
+        Self::has_gone(&api, &claim, &format!("renamed to `{name}`")).await
     }
 
     /// Gives the volumes that a move has left the names of their claims again. They stay kept.
@@ -343,11 +343,15 @@ impl Inner {
         Ok(volumes)
     }
 
-    async fn has_gone(api: &Api<DynamicObject>, claim: &DynamicObject) -> Result<(), BackendError> {
+    async fn has_gone(
+        api: &Api<DynamicObject>,
+        claim: &DynamicObject,
+        fate: &str,
+    ) -> Result<(), BackendError> {
         let name = claim.name_any();
         match call_unless(404, "reading a kept volume", api.get(&name)).await? {
             Some(found) if found.uid() == claim.uid() => Err(busy(format!(
-                "the kept claim `{name}` is still being removed"
+                "the kept claim `{name}` is still being {fate}"
             ))),
             _ => Ok(()),
         }
@@ -440,7 +444,7 @@ impl Inner {
         }
         self.check_unused(&claim).await?;
         delete(&api, &claim).await?;
-        Self::has_gone(&api, &claim).await
+        Self::has_gone(&api, &claim, "removed").await
     }
 }
 

@@ -104,9 +104,10 @@ fn a_store_that_always_replaces_its_file_raises_an_alarm_only_if_it_was_empty() 
         for steps in ["a=9000", "b=9000 -a"] {
             change(&parts[0].sender.volume, steps);
             capture(&mut parts);
+            // A capture in the middle of a change would see no replacement of all files.
+            parts[0].sender.complete(Task::Wait);
         }
         let sender = &mut parts[0].sender;
-        sender.complete(Task::Wait);
         if is_emptied {
             change(&sender.volume, "-b");
             let shared = &sender.mover.as_ref().unwrap().shared;

@@ -107,6 +107,7 @@ const CASES: &[Case] = cases![
     observing: [
         a_restarted_driver_sees_what_runs,
         changes_are_told,
+        a_change_of_a_kept_claim_is_told_without_an_application,
         where_services_can_be_reached_is_told,
         the_inventory_counts_what_pods_request,
         why_the_cluster_refuses_pods_is_told,

@@ -258,7 +258,7 @@ struct Inner {
     answered: Mutex<krake_driver::Answered>,
     /// See [`krake_driver::Traffic::wiring_changed`].
     rewired: Arc<Notify>,
-    /// Notified when a claim has changed beside an application.
+    /// Notified when a claim has changed that is kept, or beside an application.
     claims_changed: Arc<Notify>,
 }
 

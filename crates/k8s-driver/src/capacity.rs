@@ -17,6 +17,7 @@ use serde_json::Value;
 use tokio::sync::{Notify, mpsc, watch};
 use tracing::debug;
 
+use crate::backend::KEEPING_ANNOTATION;
 use crate::cluster::{CALL_TIME, WATCH_BACKOFF, WATCH_SECONDS};
 use crate::endpoints::Addressed;
 use crate::fit::{ClusterState, Growth, Machine, Placed, Pods, Shared};
@@ -103,6 +104,8 @@ pub(crate) enum Changed {
     Pod(Placed),
     /// A claim in this namespace has changed.
     Claim(String),
+    /// A kept claim has changed. Its namespace may have no application.
+    KeptClaim,
 }
 
 #[derive(Debug, Default)]
@@ -199,6 +202,9 @@ impl State {
             (news, &self.troubled)
         {
             let _ = troubled.try_send(Changed::Claim(claim.namespace().unwrap_or_default()));
+            if claim.annotations().contains_key(KEEPING_ANNOTATION) {
+                let _ = troubled.try_send(Changed::KeptClaim);
+            }
         }
         self.volumes.take(news, |claim| {
             let is_bound = claim.data.pointer("/status/phase")? == "Bound";

@@ -1,7 +1,9 @@
 //! What the driver reports about running applications.
 
 use anyhow::{Context as _, Result, ensure};
-use krake_driver::{Backend as _, Copies as _, Phase};
+use futures::FutureExt as _;
+use krake_driver::{Backend as _, Copies as _, Phase, Volumes as _};
+use krake_k8s_driver::KubernetesBackend;
 use serde_json::{Value, json};
 
 use super::support::{Site, WITHIN, apply, delete, deployment, epoch, eventually, observed, ready};
@@ -205,4 +207,29 @@ pub(super) async fn what_is_paused_or_suspended_is_ready(site: Site) -> Result<(
     let seen = ready(&backend, workload.uid).await?;
     ensure!((seen.ready, seen.wanted) == (1, 1), "{seen:?}");
     delete(&backend, &workload).await
+}
+
+pub(super) async fn a_change_of_a_kept_claim_is_told_without_an_application(
+    site: Site,
+) -> Result<()> {
+    // Under the usual name, the driver would know the applications of the other cases.
+    let mut config = site.config();
+    config.site = "empty".to_owned();
+    let backend = KubernetesBackend::new(config).await?;
+    let (api, place) = (site.api().await?, site.place());
+    let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": place}});
+    api.create("/api/v1/namespaces", &namespace).await?;
+    let claims = format!("/api/v1/namespaces/{place}/persistentvolumeclaims");
+    let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data"},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}}});
+    api.create(&claims, &claim).await?;
+    // This starts the watch. A change before its first list is not told, so each check makes one.
+    backend.inventory().await?;
+    eventually("a change is told", || async {
+        let keeping = json!({"krake.dev/keeping": uuid::Uuid::new_v4().to_string()});
+        let patch = json!({"metadata": {"annotations": keeping}});
+        api.merge(&format!("{claims}/data"), &patch).await?;
+        Ok(backend.claims_changed().now_or_never())
+    })
+    .await
 }

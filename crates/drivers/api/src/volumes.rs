@@ -52,7 +52,7 @@ pub trait Volumes: Send + Sync {
         Ok(Vec::new())
     }
 
-    /// Waits until a claim has changed beside an application.
+    /// Waits until a claim has changed that is kept, or beside an application.
     async fn claims_changed(&self) {
         std::future::pending().await
     }

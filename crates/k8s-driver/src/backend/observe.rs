@@ -98,6 +98,9 @@ impl Known {
 /// Announces a change of each application whose pods or claims may have changed.
 pub(super) async fn notice_trouble(inner: Weak<Inner>, mut changes: mpsc::Receiver<Changed>) {
     while let Some((changed, inner)) = changes.recv().await.zip(inner.upgrade()) {
+        if matches!(changed, Changed::KeptClaim) {
+            inner.claims_changed.notify_one();
+        }
         for Known { ledger, .. } in inner.known.lock().values() {
             if matches!(&changed, Changed::Claim(namespace) if *namespace == ledger.namespace) {
                 inner.claims_changed.notify_one();
@@ -107,6 +110,7 @@ pub(super) async fn notice_trouble(inner: Weak<Inner>, mut changes: mpsc::Receiv
                 Changed::Claim(namespace) => {
                     *namespace == ledger.namespace && may_have_claims(object)
                 }
+                Changed::KeptClaim => false,
             };
             if ledger.objects.iter().any(is_concerned) {
                 // An error only means that there is no receiver.

@@ -67,12 +67,11 @@ pub(crate) fn of_transfers(app: &Value) -> Vec<Finding> {
     let [cancel, use_standby] = [Action::Cancel, Action::UseStandby].map(|it| name.command(it));
     let captured = standby_of(app).and_then(|one| one.captured_at);
     let changed = |kind: ConditionType| &kind.of(app).unwrap_or(&Value::Null)[CHANGED];
+    let current = ConditionType::StandbyCurrent.of(app);
+    let has_reason = |reason: Reason| current.is_some_and(|one| one["reason"] == reason);
     // A move leaves recent data until the next standby exists. Later the reason becomes `Aging`.
-    let is_bridged = ConditionType::StandbyCurrent
-        .of(app)
-        .is_some_and(|one| one["reason"] == Reason::FirstCopy)
-        && captured.is_some()
-        && app["status"]["phase"] != "Lost";
+    let is_bridged =
+        has_reason(Reason::FirstCopy) && captured.is_some() && app["status"]["phase"] != "Lost";
     let old = standby_trouble(app)
         .filter(|_| !looks_lost(app) && !is_bridged)
         .map(|why| {
@@ -80,6 +79,7 @@ pub(crate) fn of_transfers(app: &Value) -> Vec<Finding> {
                 format!("the standby of {name} is not current: {why}"),
                 match captured.map(|at| at.to_seconds_string()).filter(|_| app["status"]["phase"] == "Lost") {
                     Some(at) => format!("wait for its site, or start with the data from {at}: {use_standby}"),
+                    None if has_reason(Reason::NoStandby) => "a loss of its site would cost all of its data. Fix that cause; `krakectl site uncordon SITE` opens a cordoned or drained site: see docs/databases.md".to_owned(),
                     None => "a loss of its site may cost more than standby.maxLoss: see docs/databases.md".to_owned(),
                 },
             );
@@ -229,6 +229,13 @@ mod tests {
                 "bytes": 1, "capturedAt": "2026-01-01T00:00:00Z"});
             assert_eq!(of_transfers(&db).len(), findings, "{db}");
         }
+    }
+
+    #[test]
+    fn a_standby_without_a_site_names_the_remedy() {
+        let condition = json!({"type": "StandbyCurrent", "status": "False", "reason": "NoStandby", "message": "why"});
+        let found = format!("{:?}", of_transfers(&app("db", "active", &condition)));
+        assert!(found.contains("krakectl site uncordon SITE"), "{found}");
     }
 
     #[test]

@@ -87,8 +87,26 @@ impl User {
     }
 }
 
-/// The value of `seal --to` for these sites, as their operators tell it.
+/// Waits until those of the sites that run are connected to each other. A quorum does not show
+/// that: it only needs connections to the leader.
+fn wait_for_connections(sites: &[&Site]) {
+    wait_for("the sites are connected", LIMIT, || {
+        let views = Vec::<Value>::from_iter(sites.iter().filter_map(|site| {
+            serde_json::from_slice(&site.raw("/v1/consensus/peers").stdout).ok()
+        }));
+        let reaches = |from: &Value, to: &Value| {
+            let mut peers = from["peers"].as_array().into_iter().flatten();
+            peers.any(|peer| peer["site"] == to["servedBy"] && peer["connected"] == true)
+        };
+        let reaches_all = |from| views.iter().all(|to| reaches(from, to));
+        views.iter().all(reaches_all).then_some(())
+    });
+}
+
+/// The value of `seal --to` for these sites, as their operators tell it. Waits until they can pass
+/// a seal to each other.
 pub fn holders(net: &Testnet, sites: &[&str]) -> String {
+    wait_for_connections(&Vec::from_iter(sites.iter().map(|name| net.site(name))));
     let id = |site: &&str| String::from_utf8(net.site(site).node(&["id"], LIMIT).stdout);
     sites
         .iter()
@@ -130,7 +148,7 @@ pub fn restore(net: &Testnet, backup: &str) {
     all_vote(net);
 }
 
-/// Waits until all three sites of a testnet vote in each group.
+/// Waits until all three sites of a testnet vote in each group, and are connected.
 pub fn all_vote(net: &Testnet) {
     wait_for("all sites vote", LIMIT, || {
         let votes = |site: &Site| {
@@ -142,6 +160,7 @@ pub fn all_vote(net: &Testnet) {
         };
         net.sites().iter().try_for_each(votes)
     });
+    wait_for_connections(&Vec::from_iter(net.sites()));
 }
 
 /// Waits until a holder has reported a refusal with this text.

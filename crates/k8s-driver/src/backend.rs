@@ -12,15 +12,16 @@ mod claims;
 mod classes;
 mod connection;
 mod copies;
-mod cron;
+
 mod demand;
 mod dependents;
 mod directories;
 mod dry_run;
-mod ended;
+
 mod fingerprint;
 mod hooks;
 mod instances;
+mod jobs;
 mod machines;
 mod marks;
 mod mirrors;
@@ -52,7 +53,7 @@ mod transfers;
 mod unready;
 mod vacating;
 mod volumes;
-mod waiting;
+
 mod waves;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -65,7 +66,7 @@ use async_trait::async_trait;
 use krake_driver::{Backend, BackendError, Capabilities, Code, Inventory, PodTime};
 use krake_model::keys::{FEDERATION_LABEL, LEDGER_LABEL, SITE_LABEL};
 use krake_model::real_names::RealNames;
-use krake_model::{AppUid, Epoch, FederationId};
+use krake_model::{AppUid, Epoch, FederationId, Viewed as _};
 use kube::api::{Api, DynamicObject, ListParams, Patch, PatchParams, PostParams};
 use kube::core::ApiResource;
 use parking_lot::{Mutex, RwLock};
@@ -175,8 +176,7 @@ struct Known {
     /// When the driver began to apply this version of the application.
     begun_at: Option<Instant>,
     podless: BTreeMap<ObjectRef, Podless>,
-    unproven: cron::Unproven,
-    runs: waiting::Runs,
+
     /// The last hook that the watch has shown at its end. The cluster may have removed it since.
     ended_hook: Option<Arc<Value>>,
     /// Set once this process has applied the application as plain objects.
@@ -201,8 +201,7 @@ impl Known {
             was_ready: false,
             begun_at: None,
             podless: BTreeMap::new(),
-            unproven: BTreeMap::new(),
-            runs: BTreeMap::new(),
+
             ended_hook: None,
             plain: None,
         }
@@ -223,9 +222,7 @@ struct Inner {
     known: Mutex<BTreeMap<AppUid, Known>>,
     /// An index of `known`. It is locked after that.
     names: Mutex<names::Names>,
-    /// Keeps a Job from relying on a shared object whose last user is removing it.
-    sharing: tokio::sync::RwLock<()>,
-    ended: Mutex<ended::Ended>,
+    jobs: jobs::Jobs,
     /// It is locked after `known`.
     departed: Mutex<accounts::Departed>,
     withheld: Mutex<roles::Withheld>,
@@ -353,7 +350,13 @@ async fn notice(inner: std::sync::Weak<Inner>, mut receiver: mpsc::Receiver<Noti
             return;
         };
         inner.on_noticed(&noticed);
-        inner.note_job(&noticed);
+        inner.jobs.note(&noticed, || inner.marks());
+        if noticed.object.has_kind(krake_workload::jobs::JobKind::Job) && !noticed.is_gone {
+            inner.remember_owner(
+                noticed.value.view().uid(),
+                Some((noticed.uid, format!("Job/{}", noticed.object.name))),
+            );
+        }
         if mirrors::is_service(&noticed.object) || noticed.object.api_version == kubevirt::VERSION {
             inner.rewired.notify_one();
         }
@@ -470,7 +473,7 @@ impl Inner {
 
     /// Labels that say which site a ledger belongs to. Ledgers without these labels, from older
     /// versions, count as this site's own.
-    fn marks(&self) -> [(&'static str, String); 2] {
+    fn marks(&self) -> jobs::Marks {
         // The whole id is longer than a label may be.
         let federation = self.config.federation.to_string()[..16].to_owned();
         [

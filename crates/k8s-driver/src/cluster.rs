@@ -171,6 +171,21 @@ impl Cluster {
         }
     }
 
+    /// The API of the Jobs in a namespace.
+    pub(crate) async fn jobs(
+        &self,
+        place: &str,
+    ) -> Result<kube::Api<kube::api::DynamicObject>, BackendError> {
+        let (resource, _) = self
+            .resource("batch/v1", krake_workload::jobs::JobKind::Job.name())
+            .await?;
+        Ok(kube::Api::namespaced_with(
+            self.client.clone(),
+            place,
+            &resource,
+        ))
+    }
+
     /// Reads the kinds of all groups. If the cluster is busy, the kinds that are known stay in use.
     async fn discover(&self) -> Result<(), BackendError> {
         let read = discovery::read(&self.client, &self.kinds).await;

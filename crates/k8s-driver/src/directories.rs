@@ -6,11 +6,10 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
+use krake_model::Viewed as _;
 use krake_model::keys::RETAINED;
 use krake_workload::list;
 use serde_json::{Value, json};
-
-use crate::movers::name_of;
 
 const POLICY: &str = "persistentVolumeReclaimPolicy";
 
@@ -69,10 +68,6 @@ fn may_share_node(one: &Value, other: &Value) -> bool {
     one.is_empty() || other.is_empty() || !one.is_disjoint(&other)
 }
 
-fn is_retained_by_krake(volume: &Value) -> bool {
-    volume["metadata"]["annotations"][RETAINED].is_string()
-}
-
 /// Whether the claim of a volume was deleted.
 fn is_released(volume: &Value) -> bool {
     matches!(
@@ -89,7 +84,7 @@ pub(crate) fn is_going(volume: &Value) -> bool {
 /// Whether the provisioner would give the directory of a volume to the next claim of this name.
 pub(crate) fn is_named_after(volume: &Value, claim: &str) -> bool {
     let provisioner = &volume["metadata"]["annotations"]["pv.kubernetes.io/provisioned-by"];
-    let id = name_of(volume).trim_start_matches("pvc-");
+    let id = volume.view().name().trim_start_matches("pvc-");
     let is_of_name = |path: String| {
         let last = path.trim_end_matches('/').rsplit('/').next();
         !path.contains(id) && last.is_some_and(|last| last.contains(claim))
@@ -108,7 +103,7 @@ pub(crate) struct Directories {
 impl Directories {
     pub(crate) fn new(volumes: Vec<Value>) -> Self {
         // Such a volume was deleted in all but name: its directory belongs to another one.
-        let is_left_over = |one: &Value| is_released(one) && is_retained_by_krake(one);
+        let is_left_over = |one: &Value| is_released(one) && one.view().has(RETAINED);
         let all = (volumes.iter().enumerate()).filter(|(_, one)| !is_left_over(one));
         let locations = all.filter_map(|(index, one)| Some((location(one)?, index)));
         Self {
@@ -132,7 +127,7 @@ impl Directories {
         inside
             .map(|(_, index)| &self.volumes[*index])
             .find(|other| {
-                name_of(other) != name_of(volume)
+                other.view().name() != volume.view().name()
                     && (!own.starts_with('/') || may_share_node(volume, other))
             })
     }
@@ -142,8 +137,10 @@ impl Directories {
     pub(crate) fn correction(&self, volume: &Value) -> Option<Value> {
         let (policy, note) = match self.sharing(volume) {
             _ if is_released(volume) => return None,
-            Some(other) if volume["spec"][POLICY] == "Delete" => ("Retain", Some(name_of(other))),
-            None if is_retained_by_krake(volume) => ("Delete", None),
+            Some(other) if volume["spec"][POLICY] == "Delete" => {
+                ("Retain", Some(other.view().name()))
+            }
+            None if volume.view().has(RETAINED) => ("Delete", None),
             _ => return None,
         };
         let version = &volume["metadata"]["resourceVersion"];

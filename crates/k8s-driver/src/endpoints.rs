@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, SocketAddr};
 
+use krake_model::Viewed as _;
 use krake_model::traffic::pod_name;
 use krake_workload::list;
 use krake_workload::services::{selects, tcp_ports};
@@ -149,8 +150,7 @@ impl<'a> Index<'a> {
             return named;
         }
         for pod in self.ready(namespace, service, selector) {
-            let is_below =
-                |(_, subdomain): &&(String, String)| service["metadata"]["name"] == *subdomain;
+            let is_below = |(_, subdomain): &&(String, String)| service.view().name() == *subdomain;
             if let Some((host, subdomain)) = pod.host.as_ref().filter(is_below) {
                 let at = |port: (u16, &Value)| {
                     Some((pod_name(host, subdomain), port.0, pod.address_for(port)?))

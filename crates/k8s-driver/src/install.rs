@@ -10,6 +10,7 @@ use k8s_openapi::api::authorization::v1::{ResourceAttributes, SelfSubjectAccessR
 use k8s_openapi::api::core::v1::{Node, Secret};
 use k8s_openapi::api::rbac::v1::ClusterRole;
 use krake_driver::{BackendError, Code};
+use krake_model::Viewed as _;
 use kube::Api;
 use kube::api::{DynamicObject, ListParams, Patch, PatchParams, PostParams};
 use kube::config::Kubeconfig;
@@ -18,7 +19,6 @@ use serde_json::{Value, json};
 
 use crate::backend::client_of;
 use crate::cluster::{Cluster, call, write};
-use crate::movers::name_of;
 use crate::movers::snapshots::{CLASS, Class, why_torn};
 
 const ROLES: &str = include_str!("../../../examples/cluster-role.yaml");
@@ -236,10 +236,11 @@ impl Installer {
         };
         let storage = all(("storage.k8s.io/v1", "StorageClass")).await;
         let default = storage.iter().flatten().find(|one| {
-            one["metadata"]["annotations"]["storageclass.kubernetes.io/is-default-class"] == "true"
+            one.view()
+                .is_marked("storageclass.kubernetes.io/is-default-class")
         });
         let found = all(CLASS).await.unwrap_or_default();
-        let torn = |one| Some((name_of(one).to_owned(), why_torn(one)?));
+        let torn = |one: &Value| Some((one.view().name().to_owned(), why_torn(one)?));
         let mut classes = Vec::from_iter(found.iter().filter_map(|one| Class::read(one).ok()));
         classes.sort_by_key(|class| default.is_none_or(|one| one["provisioner"] != class.driver));
         SnapshotClasses {

@@ -9,6 +9,7 @@ mod restarts;
 use std::collections::BTreeMap;
 
 use krake_driver::Answered;
+use krake_model::Viewed as _;
 use krake_model::keys::{BUILD, CONTENT_ANNOTATION, DATA_ANNOTATION, UNCHECKED_ANNOTATION};
 use krake_workload::list;
 use krake_workload::machines::{API_VERSION, IMAGE_PREFIX, MACHINE};
@@ -42,7 +43,7 @@ pub(crate) fn add_kinds(kinds: &mut Vec<String>, images: &Images) {
 
 /// The build of a rendered machine, disk or source.
 pub(crate) fn build_of(object: &Value) -> Option<&str> {
-    object["metadata"]["annotations"][BUILD].as_str()
+    object.view().annotation(BUILD)
 }
 
 /// Whether a machine with data can become another one and keep its disk.
@@ -54,7 +55,7 @@ pub(crate) fn is_resized_by(found: &Value, manifest: &Value) -> bool {
 
 /// The port at which a machine has not been seen to answer.
 pub(crate) fn unchecked_port(machine: &Value) -> Option<u16> {
-    let port = machine["metadata"]["annotations"][UNCHECKED_ANNOTATION].as_str()?;
+    let port = machine.view().annotation(UNCHECKED_ANNOTATION)?;
     port.parse()
         .ok()
         .filter(|_| machine["apiVersion"] == VERSION)
@@ -62,13 +63,13 @@ pub(crate) fn unchecked_port(machine: &Value) -> Option<u16> {
 
 /// Whether a gateway checks a machine, and has no answer yet.
 pub(crate) fn is_awaited(machine: &Value, answered: &Answered) -> bool {
-    let id = machine["metadata"]["uid"].as_str().unwrap_or_default();
+    let id = machine.view().uid();
     unchecked_port(machine).is_some() && answered.as_ref().is_some_and(|all| !all.contains(id))
 }
 
 /// The machine whose data an object holds, as `Kind/name`.
 pub(crate) fn data_of(object: &Value) -> Option<&str> {
-    object["metadata"]["annotations"][DATA_ANNOTATION].as_str()
+    object.view().annotation(DATA_ANNOTATION)
 }
 
 /// Whether an object is a kept disk that has a volume, or a machine that runs on one.

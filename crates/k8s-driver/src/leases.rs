@@ -7,8 +7,8 @@ use futures::stream::{self, StreamExt};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use k8s_openapi::jiff;
 use krake_driver::{BackendError, Code};
-use krake_model::AppUid;
 use krake_model::keys::{EXCLUSIVE_LABEL, GUARD_PLACE, STOPPED, UID_LABEL};
+use krake_model::{AppUid, Viewed as _};
 use krake_workload::jobs::{JobEnd, JobKind, JobView, Suspension};
 use krake_workload::pods::spec_in;
 use kube::api::{Api, DeleteParams, DynamicObject, ListParams, Patch, PatchParams};
@@ -79,7 +79,7 @@ fn is_over(object: &Value) -> bool {
     let phase = object["status"]["phase"].as_str();
     matches!(phase, Some("Succeeded" | "Failed"))
         || JobEnd::in_status(&object["status"]).is_some()
-        || !object["metadata"]["deletionTimestamp"].is_null()
+        || object.view().is_deleted()
 }
 
 /// Whether a Job is suspended until the node starts it. A lease neither stops nor starts it.
@@ -116,7 +116,7 @@ fn stop_of(kind: &str, object: &Value) -> Stop {
 
 /// The merge patch that starts a stopped object again.
 fn restart_of(object: &Value) -> Option<Value> {
-    let before = object["metadata"]["annotations"][STOPPED].as_str()?;
+    let before = object.view().annotation(STOPPED)?;
     let spec = before.parse::<u64>().map_or_else(
         |_| json!({"suspend": false}),
         |replicas| json!({"replicas": replicas}),
@@ -214,7 +214,7 @@ pub(crate) async fn stop(
 
 /// The names of the pods that a `StatefulSet` has, or had before it was stopped.
 fn pod_names(set: &Value) -> impl Iterator<Item = String> {
-    let before = set["metadata"]["annotations"][STOPPED].as_str();
+    let before = set.view().annotation(STOPPED);
     let counts = [
         before.and_then(|before| before.parse().ok()),
         set["spec"]["replicas"].as_u64(),
@@ -222,7 +222,7 @@ fn pod_names(set: &Value) -> impl Iterator<Item = String> {
     ];
     let count = counts.into_iter().flatten().max().unwrap_or(0);
     let first = set["spec"]["ordinals"]["start"].as_u64().unwrap_or(0);
-    let name = set["metadata"]["name"].as_str().unwrap_or_default();
+    let name = set.view().name();
     (first..)
         .take(count.min(SET_PODS_MAX) as usize)
         .map(move |number| format!("{name}-{number}"))
@@ -280,9 +280,7 @@ pub(crate) async fn has_pods(
 
 /// Deletes the Jobs that a `CronJob` has started. The next one starts at its time.
 async fn end_jobs(cluster: &Cluster, namespace: &str, owner: &Value) -> Result<(), BackendError> {
-    let (resource, _) = cluster.resource("batch/v1", "Job").await?;
-    let api: Api<DynamicObject> =
-        Api::namespaced_with(cluster.client.clone(), namespace, &resource);
+    let api = cluster.jobs(namespace).await?;
     let jobs = call("looking for jobs", api.list(&ListParams::default())).await?;
     let runs = |job: &&DynamicObject| is_owned(job, owner) && !is_waiting(&json!(job));
     for job in jobs.items.iter().filter(runs) {
@@ -406,7 +404,7 @@ async fn guard_api(cluster: &Cluster) -> Result<Api<DynamicObject>, BackendError
 pub(crate) async fn guard_image(cluster: &Cluster) -> Result<Option<String>, BackendError> {
     let what = "looking for the guard's image";
     let lease = json!(call(what, guard_api(cluster).await?.get_opt(GUARD)).await?);
-    let Some(place) = lease["metadata"]["annotations"][GUARD_PLACE].as_str() else {
+    let Some(place) = lease.view().annotation(GUARD_PLACE) else {
         return Ok(None);
     };
     let (resource, _) = cluster.resource("apps/v1", "Deployment").await?;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use krake_model::keys::{APP_ANNOTATION, EXCLUSIVE_LABEL, LEDGER_LABEL, UID_LABEL};
-use krake_model::{AppKey, AppUid, Epoch};
+use krake_model::{AppKey, AppUid, Epoch, Viewed as _};
 use krake_workload::hooks::Event;
 use krake_workload::jobs::JobKind;
 use serde::{Deserialize, Serialize};
@@ -183,7 +183,7 @@ impl Ledger {
             .get(UID_LABEL)?
             .as_str()?;
         let uid = label.parse().ok();
-        let uid = uid.filter(|uid| object["metadata"]["name"] == Self::name(*uid))?;
+        let uid = uid.filter(|uid| object.view().name() == Self::name(*uid))?;
         let data = |key: &str| object.get("data")?.get(key)?.as_str();
         let ended = |key: &str| match data(key) {
             Some(ended) => serde_json::from_str(ended).ok(),
@@ -193,7 +193,7 @@ impl Ledger {
             uid,
             app: serde_json::from_str(data("app")?).ok()?,
             epoch: serde_json::from_str(data("epoch")?).ok()?,
-            namespace: object.pointer("/metadata/namespace")?.as_str()?.to_owned(),
+            namespace: object.view().try_namespace()?.to_owned(),
             objects: serde_json::from_str(data("objects")?).ok()?,
             finished: ended("finished")?,
             failed: ended("failed")?,

@@ -19,7 +19,7 @@ pub(crate) mod volumes;
 
 use krake_driver::{BackendError, Code, TransferOrder};
 use krake_model::keys::TRANSFER;
-use krake_model::{AppKey, AppUid, Epoch};
+use krake_model::{AppKey, AppUid, Epoch, Viewed as _};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -50,24 +50,16 @@ impl Note {
 
 /// Reads an annotation that has JSON.
 pub(crate) fn noted<T: DeserializeOwned>(object: &Value, key: &str) -> Option<T> {
-    serde_json::from_str(object["metadata"]["annotations"][key].as_str()?).ok()
-}
-
-pub(crate) fn name_of(object: &Value) -> &str {
-    object["metadata"]["name"].as_str().unwrap_or_default()
+    serde_json::from_str(object.view().annotation(key)?).ok()
 }
 
 pub(crate) fn named<'a>(objects: &'a [Value], name: &str) -> Option<&'a Value> {
-    objects.iter().find(|object| name_of(object) == name)
+    objects.iter().find(|object| object.view().name() == name)
 }
 
 /// The id of the transfer to which an object belongs.
 pub(crate) fn transfer_of(object: &Value) -> Option<&str> {
-    object["metadata"]["labels"][TRANSFER].as_str()
-}
-
-pub(crate) fn is_deleted(object: &Value) -> bool {
-    !object["metadata"]["deletionTimestamp"].is_null()
+    object.view().label(TRANSFER)
 }
 
 /// An error that ends a move.

@@ -11,6 +11,7 @@
 //! | a claim without a volume | not ready | ready: its first pod says what is missing |
 //! | a paused Deployment | not ready | ready, if the pods that it has are available |
 
+use krake_model::Viewed as _;
 use krake_workload::jobs::{JobEnd, JobKind, JobView};
 use serde_json::Value;
 
@@ -58,14 +59,6 @@ fn number(object: &Value, pointer: &str) -> Option<u64> {
     object.pointer(pointer).and_then(Value::as_u64)
 }
 
-fn condition<'a>(object: &'a Value, kind: &str) -> Option<&'a Value> {
-    object
-        .pointer("/status/conditions")?
-        .as_array()?
-        .iter()
-        .find(|condition| condition.get("type").and_then(Value::as_str) == Some(kind))
-}
-
 fn status_of<'a>(condition: &'a Value, field: &str) -> &'a str {
     condition.get(field).and_then(Value::as_str).unwrap_or("")
 }
@@ -78,8 +71,8 @@ pub(crate) fn runs_once(api: &str, kind: &str) -> bool {
 /// Whether a pod has completed. One with `restartPolicy: Always` never completes: it was only
 /// stopped, such as by a drain.
 fn has_succeeded(pod: &Value) -> bool {
-    let policy = pod.pointer("/spec/restartPolicy").and_then(Value::as_str);
-    let phase = pod.pointer("/status/phase").and_then(Value::as_str);
+    let policy = pod["spec"]["restartPolicy"].as_str();
+    let phase = pod["status"]["phase"].as_str();
     let is_to_end = policy.is_some_and(|policy| policy != "Always");
     phase == Some("Succeeded") && is_to_end
 }
@@ -102,7 +95,10 @@ pub(crate) fn lacks_pods(kind: &str, object: &Value) -> bool {
         }
         _ => {
             let is_over = JobEnd::in_status(&object["status"]).is_some()
-                || condition(object, "Suspended").is_some_and(|c| status_of(c, "status") == "True");
+                || object
+                    .view()
+                    .condition("Suspended")
+                    .is_some_and(|c| status_of(c, "status") == "True");
             !is_over && number(object, "/spec/parallelism") != Some(0) && !has("/status/active")
         }
     }
@@ -149,7 +145,7 @@ pub(crate) fn judge(api: &str, kind: &str, object: &Value) -> Health {
         ("batch", "Job") => job(object),
         ("", "Pod") => pod(object),
         ("", "PersistentVolumeClaim") => {
-            match object.pointer("/status/phase").and_then(Value::as_str) {
+            match object["status"]["phase"].as_str() {
                 Some("Bound") => Health::done(),
                 // The claim waits for its first pod, whose status says the rest.
                 Some("Pending") | None => Health::done(),
@@ -166,13 +162,17 @@ pub(crate) fn judge(api: &str, kind: &str, object: &Value) -> Health {
 /// Whether the object is being deleted. It still exists because it waits for its pods or a
 /// finalizer.
 fn is_going(object: &Value) -> bool {
-    let going = object.pointer("/metadata/deletionTimestamp");
-    going.is_some_and(|going| !going.is_null())
+    object.view().is_deleted()
 }
 
 /// What the two conditions say that controllers of all kinds may use, such as those of Flux.
 fn told(object: &Value) -> Option<Health> {
-    let holds = |kind| condition(object, kind).filter(|found| status_of(found, "status") == "True");
+    let holds = |kind| {
+        object
+            .view()
+            .condition(kind)
+            .filter(|found| status_of(found, "status") == "True")
+    };
     if let Some(stalled) = holds("Stalled") {
         return Some(Health {
             broken: true,
@@ -193,7 +193,10 @@ fn message_of<'a>(condition: &'a Value, otherwise: &'a str) -> &'a str {
 
 fn definition(object: &Value) -> Health {
     let says = |kind: &str, status: &str| {
-        condition(object, kind).filter(|found| status_of(found, "status") == status)
+        object
+            .view()
+            .condition(kind)
+            .filter(|found| status_of(found, "status") == status)
     };
     if let Some(refused) = says("NamesAccepted", "False") {
         let why = message_of(refused, "the cluster does not accept its names");
@@ -209,8 +212,8 @@ fn definition(object: &Value) -> Health {
 }
 
 fn observed(object: &Value) -> bool {
-    let generation = number(object, "/metadata/generation").unwrap_or(0);
-    number(object, "/status/observedGeneration").unwrap_or(0) >= generation
+    object["status"]["observedGeneration"].as_i64().unwrap_or(0)
+        >= object.view().generation().unwrap_or(0)
 }
 
 fn counted(ready: u64, wanted: u64, current: bool, what: &str) -> Health {
@@ -243,7 +246,7 @@ fn deployment(object: &Value) -> Health {
     }
     let current = observed(object) && updated >= wanted && total <= wanted.min(updated);
     let mut health = counted(available, wanted, current, "pods");
-    if let Some(progressing) = condition(object, "Progressing")
+    if let Some(progressing) = object.view().condition("Progressing")
         && status_of(progressing, "reason") == "ProgressDeadlineExceeded"
     {
         health.broken = true;
@@ -254,7 +257,7 @@ fn deployment(object: &Value) -> Health {
 
 /// Adds the controller's message if the cluster refuses more pods.
 fn unless_refused(object: &Value, mut health: Health) -> Health {
-    if let Some(failure) = condition(object, "ReplicaFailure")
+    if let Some(failure) = object.view().condition("ReplicaFailure")
         && status_of(failure, "status") == "True"
     {
         health.refused = true;
@@ -349,11 +352,11 @@ fn job(object: &Value) -> Health {
 }
 
 fn pod(object: &Value) -> Health {
-    let phase = object
-        .pointer("/status/phase")
-        .and_then(Value::as_str)
-        .unwrap_or("Pending");
-    let ready = condition(object, "Ready").is_some_and(|c| status_of(c, "status") == "True");
+    let phase = object["status"]["phase"].as_str().unwrap_or("Pending");
+    let ready = object
+        .view()
+        .condition("Ready")
+        .is_some_and(|c| status_of(c, "status") == "True");
     match phase {
         "Succeeded" if has_succeeded(object) => Health::done(),
         "Failed" => Health {
@@ -373,7 +376,7 @@ fn is_crashing(pod: &Value) -> bool {
     let containers = pod.pointer("/status/containerStatuses");
     let mut containers = containers.and_then(Value::as_array).into_iter().flatten();
     containers.any(|one| {
-        let why = one.pointer("/state/waiting/reason").and_then(Value::as_str);
+        let why = one["state"]["waiting"]["reason"].as_str();
         why == Some("CrashLoopBackOff")
     })
 }
@@ -383,10 +386,10 @@ fn is_crashing(pod: &Value) -> bool {
 /// An object is ready when it exists, unless its controller has not seen its newest version, or
 /// says otherwise in a `Ready` condition. Without that condition, `status.phase` may say "not yet".
 fn custom(object: &Value) -> Health {
-    let ready = condition(object, "Ready");
-    let generation = number(object, "/metadata/generation").unwrap_or(0);
+    let ready = object.view().condition("Ready");
+    let generation = object.view().generation().unwrap_or(0);
     let told = [object.get("status"), ready].into_iter().flatten();
-    let mut seen = told.filter_map(|told| number(told, "/observedGeneration"));
+    let mut seen = told.filter_map(|told| told["observedGeneration"].as_i64());
     if seen.any(|seen| seen < generation) {
         return Health::waiting("its controller has not seen the newest version yet");
     }

@@ -8,6 +8,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
+use krake_model::Viewed as _;
 use krake_workload::list;
 use krake_workload::shipped::is_shipped;
 use serde::Deserialize;
@@ -204,7 +205,7 @@ impl RightsPolicy {
             }
         }
         for role in others {
-            let name = role["metadata"]["name"].as_str().unwrap_or_default();
+            let name = role.view().name();
             let known = roles.entry(("Role", name)).or_default();
             *known = known.take().or_else(|| self.against_role(role));
         }

@@ -16,7 +16,7 @@ use krake_kube_api::service::body::{parse, read_bytes};
 use krake_kube_api::service::{respond, with_warnings};
 use krake_kube_api::{ApiError, Cause, Freshness, Registry};
 use krake_model::kinds::{CRDS, EXTENSIONS};
-use krake_model::{GroupId, Revision};
+use krake_model::{GroupId, Revision, Viewed as _};
 use krake_node_catalog::catalog::{self, Catalog};
 use krake_node_catalog::controller::{self, ALL, Queue, Reconciler, Requeue};
 use krake_node_catalog::custom;
@@ -126,7 +126,7 @@ async fn stored(shared: &Shared, name: &str) -> Result<Option<Arc<Value>>, ApiEr
 
 /// Whether Helm has created a definition from a template.
 fn is_of_release(definition: &Value) -> bool {
-    definition["metadata"]["annotations"][RELEASE_NAME].is_string()
+    definition.view().has(RELEASE_NAME)
 }
 
 /// Answers a request for definitions.
@@ -172,10 +172,7 @@ async fn write(
     let (head, body) = request.into_parts();
     let bytes = read_bytes(body).await?;
     let written = parse(&bytes).unwrap_or_default();
-    let name = asked
-        .name
-        .as_deref()
-        .or(written["metadata"]["name"].as_str());
+    let name = asked.name.as_deref().or(written.view().try_name());
     let (name, user) = (name.unwrap_or_default(), &admitted.caller.principal.name);
     let (stored, right) = (
         stored(shared, name).await?,

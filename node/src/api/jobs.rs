@@ -3,13 +3,12 @@
 use axum::extract::Request;
 use krake_answers::decisions::JobWhy;
 use krake_kube_api::service::asked::Asked;
-use krake_model::AppKey;
 use krake_model::jobs::{JobState, JobStatus};
 use krake_model::keys::JOB_LABEL;
 use krake_model::plain::{app_of, app_of_job};
+use krake_model::{AppKey, Viewed as _};
 use krake_node_catalog::catalog::{self, Catalog};
 use krake_node_catalog::clock::now;
-use krake_node_catalog::kinds::manifests_of;
 use krake_node_catalog::records;
 use krake_node_objects::plain::jobs;
 use krake_plain::batch::Placed;
@@ -157,7 +156,7 @@ pub(super) fn defers_jobs(catalog: &Catalog, app: &AppKey) -> bool {
 
 /// The first Job of an Application that its user has suspended, and that counts as running.
 pub(super) fn suspended_halfway(application: &Value) -> Option<String> {
-    let all = manifests_of(application).iter();
+    let all = application.manifests().iter();
     let all = all.filter(|job| JobView::of(job).is_some_and(JobView::is_suspended_by_user));
     let open = list(&application["status"], "unready");
     all.map(title).find(|name| {
@@ -190,7 +189,7 @@ pub(super) fn explain(parts: &ApiParts, app: &AppKey) -> Option<(JobWhy, Option<
         Progress::Waiting => "waits",
     };
     let is_sent = || {
-        let mut manifests = manifests_of(&application).iter();
+        let mut manifests = application.manifests().iter();
         manifests.any(|one| origin(one).is_some_and(|(uid, _)| uid == own.uid))
     };
     let site = jobs::site(&entry).map(str::to_owned);
@@ -199,11 +198,7 @@ pub(super) fn explain(parts: &ApiParts, app: &AppKey) -> Option<(JobWhy, Option<
     let is_held = own.progress == Progress::Waiting
         && match &planned {
             Some(one) => one.held,
-            None => {
-                let mut conditions = list(&job["status"], "conditions").iter();
-                listed.iter().any(|one| one["held"] == true)
-                    && conditions.any(|one| one["type"] == "Suspended" && one["status"] == "True")
-            }
+            None => listed.iter().any(|one| one["held"] == true) && job.view().holds("Suspended"),
         };
     // The move waits for the Jobs that have begun.
     let mut begun = list(&application["status"], "unready").iter();

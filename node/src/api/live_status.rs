@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use krake_model::report::{BackendReport, SiteReport};
-use krake_model::{NodeId, Timestamp};
+use krake_model::{NodeId, Timestamp, Viewed as _};
 use krake_node_catalog::kinds::is_draining;
 use krake_node_catalog::records;
 use krake_node_federation::federation::{Federation, liveness};
@@ -45,7 +45,7 @@ pub(super) fn shown_state(
 /// The state in which a site is shown, from that of its node.
 fn state_of_site(state: &'static str, site: &Value) -> &'static str {
     match state {
-        "Alive" if site.pointer("/metadata/deletionTimestamp").is_some() => "Leaving",
+        "Alive" if site.view().is_deleted() => "Leaving",
         "Alive" if is_draining(site) => "Draining",
         state => state,
     }
@@ -60,14 +60,14 @@ fn state_of(federation: &Federation, node: &NodeId) -> &'static str {
 }
 
 pub(super) fn add_site(federation: &Federation, object: &mut Value) {
-    let node = object.pointer("/spec/node").and_then(Value::as_str);
+    let node = object["spec"]["node"].as_str();
     let Some(node) = node.and_then(|text| text.parse::<NodeId>().ok()) else {
         return;
     };
     let view = federation.network.view();
     let seen = view.borrow().get(&node).cloned();
     let mut status = json!({"state": state_of_site(state_of(federation, &node), object)});
-    if object.pointer("/metadata/deletionTimestamp").is_some() {
+    if object.view().is_deleted() {
         let key = records::leaving_key(&node);
         let leaving = federation.catalog.read(&key);
         let waits = leaving.map(|(leaving, _)| leaving.waits);
@@ -115,11 +115,11 @@ fn metrics(federation: &Federation, report: &SiteReport) -> BTreeMap<String, f64
 }
 
 pub(super) fn add_node(federation: &Federation, object: &mut Value) {
-    let node = object.pointer("/spec/node").and_then(Value::as_str);
+    let node = object["spec"]["node"].as_str();
     let Some(node) = node.and_then(|text| text.parse::<NodeId>().ok()) else {
         return;
     };
-    let replica = object.pointer("/spec/replica").and_then(Value::as_u64);
+    let replica = object["spec"]["replica"].as_u64();
     let groups = federation.catalog.status();
     let leads = groups
         .borrow()

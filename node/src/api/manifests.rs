@@ -7,6 +7,7 @@ use http::StatusCode;
 use krake_kube_api::ApiError;
 use krake_manifests::yaml::{self, Node};
 use krake_manifests::{is_of_federation, items, select};
+use krake_model::Viewed as _;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -77,10 +78,7 @@ fn applications(documents: Vec<Node>, namespace: &str, name: &str) -> Result<Val
         documents.push(wrapped(plain, name, &mut notes)?);
     }
     for (document, number) in documents.iter_mut().zip(1..) {
-        if document["metadata"]["name"]
-            .as_str()
-            .is_none_or(str::is_empty)
-        {
+        if document.view().try_name().is_none_or(str::is_empty) {
             return Err(format!("Application {number} has no metadata.name"));
         }
         if document["metadata"]["namespace"].is_null() {

@@ -21,7 +21,7 @@ use krake_model::decision::{DecisionRecord, Target, Trigger, Verdict};
 use krake_model::metric::POWER_LIMIT;
 use krake_model::several::Variant;
 use krake_model::stakes::Costs;
-use krake_model::{AppKey, AppUid, ApplicationSpec, Resources};
+use krake_model::{AppKey, AppUid, ApplicationSpec, Resources, Viewed as _};
 use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::clock::now;
 use krake_node_catalog::formats;
@@ -419,7 +419,7 @@ fn planned(
 ) -> (StoredApp, Option<Slots>) {
     let catalog = &parts.federation.catalog;
     let assign = catalog.read(&records::assign_key(app));
-    let uid = stored.and_then(|stored| stored["metadata"]["uid"].as_str()?.parse().ok());
+    let uid = stored.and_then(|stored| stored.view().try_uid()?.parse().ok());
     let uid = uid.unwrap_or_else(|| AppUid::new(uuid::Uuid::new_v4()));
     let mut planned = StoredApp::new(app.clone(), uid, spec, resolved);
     planned.assign = assign.map(|(assign, entry)| (assign, entry.epoch()));
@@ -534,7 +534,7 @@ fn stored(catalog: &Catalog, app: &AppKey) -> Option<Value> {
 /// What this node would decide about an application now. `None` if it is being deleted, its spec is
 /// not valid in this version, or the sites take too long to answer.
 async fn appraise(parts: &ApiParts, object: &Value) -> Option<Planned> {
-    if object.pointer("/metadata/deletionTimestamp").is_some() {
+    if object.view().is_deleted() {
         return None;
     }
     let mut question = question(parts, Some(object.clone()), object.clone())?;

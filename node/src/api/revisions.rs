@@ -4,9 +4,9 @@ use axum::Json;
 use axum::extract::{RawQuery, State};
 use http::StatusCode;
 use krake_kube_api::service::query::freshness;
-use krake_model::AppKey;
+use krake_model::{AppKey, Viewed as _};
 use krake_node_catalog::catalog::Catalog;
-use krake_node_catalog::kinds::{manifests_of, spec_of};
+use krake_node_catalog::kinds::spec_of;
 use krake_node_catalog::{level, records};
 use krake_node_objects::access::Caller;
 use krake_node_objects::admission::rbac::reading_secrets;
@@ -59,7 +59,7 @@ pub(super) async fn list(
             let object = view.application()?;
             let history = history_of(catalog, &app, &object);
             Some((
-                view.whole.believe_history(history, manifests_of(&object)),
+                view.whole.believe_history(history, object.manifests()),
                 object,
             ))
         }),

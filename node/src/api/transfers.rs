@@ -9,7 +9,7 @@ use krake_answers::doctor::APPLICATIONS_MAX;
 use krake_answers::transfers::standby_of;
 use krake_model::application::CopyRole;
 use krake_model::condition::ConditionType;
-use krake_model::{AppKey, GroupId, Timestamp};
+use krake_model::{AppKey, GroupId, Timestamp, Viewed as _};
 use krake_node_catalog::catalog::{self, Catalog};
 use krake_node_catalog::clock::now;
 use krake_node_catalog::level::Feature;
@@ -19,11 +19,9 @@ use krake_node_objects::admission::transfers::{obstacle, volume_size};
 use krake_owner::transfers::handover;
 use krake_owner::world::World as _;
 use krake_workload::data::{fate_at, follows};
-use krake_workload::list;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::ApiState;
@@ -119,10 +117,9 @@ const METRICS: [(&str, &str); 4] = [
 ];
 
 fn samples(app: &Value, now: Timestamp) -> Option<[Option<f64>; 4]> {
-    let mut conditions = list(&app["status"], "conditions").iter();
-    let current = conditions.find(|one| one["type"] == ConditionType::StandbyCurrent)?;
+    let current = ConditionType::StandbyCurrent.of(app)?;
     let standby = standby_of(app);
-    let data_from = Timestamp::deserialize(&app["status"]["dataFrom"]).ok();
+    let data_from = app.app_view().data_from().unwrap_or_default();
     let captured_at = standby.as_ref().and_then(|one| one.captured_at);
     Some([
         Some(f64::from(current["status"] == "True")),

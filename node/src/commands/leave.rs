@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use krake_config::Config;
-use krake_model::Timestamp;
 use krake_model::keys::FORCED;
+use krake_model::{Timestamp, Viewed as _};
 use krake_node_catalog::kinds::{GROUP, VERSION};
 use krake_node_federation::datadir::{DataDir, DataDirError};
 use serde_json::{Value, json};
@@ -63,8 +63,8 @@ pub async fn leave(
     let (http, site) = (connect(config).await?, &*config.site.name);
     let url = format!("http://node/apis/{GROUP}/{VERSION}/sites/{site}");
     let object = body_of(http.get(&url).send().await?).await?;
-    let is_leaving = object.pointer("/metadata/deletionTimestamp").is_some();
-    let is_forced = object["metadata"]["annotations"][FORCED] == "true";
+    let is_leaving = object.view().is_deleted();
+    let is_forced = object.view().is_marked(FORCED);
     // A repeated command only shows what the site waits for.
     let decides = !is_leaving || (force && !is_forced);
     if decides {
@@ -164,12 +164,12 @@ async fn follow(
             continue;
         };
         answered_at = Instant::now();
-        if object.pointer("/metadata/deletionTimestamp").is_none() {
+        if !object.view().is_deleted() {
             bail!(
                 "the leaving was cancelled, and this site stays: an operator ran krakectl site uncordon {site}, or all other sites were leaving, too"
             );
         }
-        let waits = object.pointer("/status/leaving").and_then(Value::as_str);
+        let waits = object["status"]["leaving"].as_str();
         if let Some(waits) = waits.filter(|waits| *waits != told) {
             waits.clone_into(&mut told);
             say(waits);

@@ -359,9 +359,7 @@ impl Controller {
         }
         let old = self.view.get(key);
         if old.is_some_and(|old| old.get("spec") != object.get("spec")) && key.0.1 != "pods" {
-            let generation = object
-                .pointer("/metadata/generation")
-                .and_then(Value::as_i64);
+            let generation = object["metadata"]["generation"].as_i64();
             object["metadata"]["generation"] = (generation.unwrap_or(0) + 1).into();
         }
         self.store.update(&bare(&key.0), object, revision).await?;

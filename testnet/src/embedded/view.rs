@@ -172,7 +172,7 @@ impl View {
     /// The services that select a pod.
     pub(crate) fn services_of(&self, pod: &Value) -> Vec<Key> {
         let is_selected = |service: &Value| {
-            let selector = service.pointer("/spec/selector").and_then(Value::as_object);
+            let selector = service["spec"]["selector"].as_object();
             selector.is_some_and(|selector| {
                 !selector.is_empty()
                     && selector

@@ -605,8 +605,8 @@ fn ready_nodes(list: &Value) -> usize {
         taints.any(|taint| taint["key"] == "node.kubernetes.io/not-ready")
     };
     let is_ready = |node: &Value| {
-        node.pointer("/status/conditions")
-            .and_then(Value::as_array)
+        node["status"]["conditions"]
+            .as_array()
             .is_some_and(|conditions| {
                 conditions
                     .iter()

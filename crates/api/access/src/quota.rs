@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use krake_model::AppOrigin;
+use krake_model::Viewed as _;
 use krake_model::plain::is_custom_group;
 use krake_model::resources::{parse_quantity, parse_quantity_millis};
 use krake_workload::data::copying::requested_bytes;
@@ -52,8 +54,9 @@ impl<'a> Copies<'a> {
     fn of(application: &'a Value) -> Self {
         let placement = &application["spec"]["placement"];
         let shown = || {
-            application["status"]["sites"]
-                .as_str()?
+            application
+                .app_view()
+                .ready_sites()?
                 .split_once('/')?
                 .1
                 .parse()
@@ -146,8 +149,7 @@ pub fn combine(all: &mut Amounts, more: &Amounts, with: fn(u64, u64) -> u64) {
 /// DaemonSet with those that it has at its site, a machine as a pod, and a completed Job not at
 /// all. The pods of all its sites count.
 pub fn demand(application: &Value) -> Demand {
-    let manifests = application["spec"]["source"]["manifests"].as_array();
-    let manifests = manifests.map_or(&[][..], Vec::as_slice);
+    let manifests = application.manifests();
     let copies = Copies::of(application);
     let mut demand = Demand {
         is_everywhere: copies.placement["sites"] == "all",
@@ -173,7 +175,7 @@ pub fn demand(application: &Value) -> Demand {
         let lacks = |resource: &&str| count > 0 && !states(&pods.template["spec"], resource);
         for resource in [CPU, MEMORY].into_iter().filter(lacks) {
             demand.unstated.insert(resource.to_owned());
-            if application["spec"]["source"]["namespace"].is_object() {
+            if application.app_view().is_composed() {
                 let all = demand.unstated_pods.entry(resource.to_owned()).or_default();
                 all.insert(digest(&json!([title(manifest), pods.template])), count);
             }
@@ -203,20 +205,23 @@ pub fn demand(application: &Value) -> Demand {
     if storage > 0 {
         demand.amounts.insert(STORAGE.to_owned(), storage);
     }
-    let name = application["metadata"]["name"].as_str().unwrap_or_default();
-    let count = u64::from(!name.starts_with(krake_model::plain::JOB_PREFIX));
+
+    let count = u64::from(!matches!(
+        application.app_view().origin(),
+        AppOrigin::Job(_)
+    ));
     demand.amounts.insert(APPLICATIONS.to_owned(), count);
     demand
 }
 
 /// The bytes that the claims of an Application request at one site, together with its standby.
 fn storage(application: &Value) -> u64 {
-    let manifests = list(&application["spec"]["source"], "manifests");
+    let manifests = application.manifests();
     let bytes = requested_bytes(manifests, |set| {
         let scaled = scalers_of(set, manifests).map(|scaler| scaler.most);
         scaled.fold(set["spec"]["replicas"].as_u64().unwrap_or(1), u64::max)
     });
-    bytes.saturating_mul(1 + u64::from(application["spec"]["standby"].is_object()))
+    bytes.saturating_mul(1 + u64::from(application.app_view().has_standby()))
 }
 
 /// Whether a pod as a whole, or each of its containers, has a request or a limit for a resource.
@@ -234,7 +239,7 @@ fn states(spec: &Value, resource: &str) -> bool {
 
 /// Warnings about the objects of an Application whose pods a quota cannot count beforehand.
 pub fn uncounted(application: &Value) -> Vec<String> {
-    let manifests = list(&application["spec"]["source"], "manifests").iter();
+    let manifests = application.manifests().iter();
     let why = |manifest: &Value| match pods_of(manifest) {
         Ok(Some(pods)) if pods.everywhere => Some(format!(
             "{} has a pod on each machine of its site. The quota counts one until it runs, and then all of them",
@@ -268,7 +273,7 @@ pub fn limits(quota: &Value) -> Vec<Limit> {
     let limit = |(key, quantity): (&String, &Value)| {
         let resource = resource_of(key)?;
         Some(Limit {
-            quota: quota["metadata"]["name"].as_str()?.to_owned(),
+            quota: quota.view().try_name()?.to_owned(),
             key: key.clone(),
             resource: resource.to_owned(),
             most: amount(resource, quantity)?,

@@ -3,11 +3,12 @@
 
 use std::collections::BTreeSet;
 
+use krake_model::Viewed as _;
 use krake_workload::hooks::Chart;
 use krake_workload::pods::spec_in;
 use krake_workload::possible::Content;
 use krake_workload::scalers::{Scaler, is_scaler};
-use krake_workload::{list, title};
+use krake_workload::title;
 use serde_json::Value;
 
 /// What an application scales elsewhere, and what others could scale in it. Objects are written as
@@ -27,14 +28,14 @@ pub struct Scaling {
 impl Scaling {
     /// Reads an Application.
     pub fn of(application: &Value) -> Self {
-        let source = &application["spec"]["source"];
+        let app = application.app_view();
         // A hook may never be created, so an object of its name can be that of another application.
-        let (manifests, content) = (list(source, "manifests"), Content::of(application));
+        let (manifests, content) = (app.manifests(), Content::of(application));
         let lasting = Chart::of(manifests).plain;
         let workloads = manifests.iter().filter(|one| spec_in(one).is_some());
         let mut scaling = Self {
             workloads: workloads.map(|one| title(one).to_lowercase()).collect(),
-            is_open: source["namespace"].is_object(),
+            is_open: app.is_composed(),
             ..Self::default()
         };
         for possible in content.objects(is_scaler) {

@@ -6,7 +6,7 @@ mod links;
 mod metrics;
 
 use itertools::Itertools as _;
-use krake_model::Timestamp;
+use krake_model::{Timestamp, Viewed as _};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -192,7 +192,7 @@ pub fn of_peers(peers: &ConsensusPeers) -> Vec<Finding> {
 /// The finding for a site whose backends all fail. A site without backends only votes, and is
 /// healthy.
 pub fn of_backends(site: &Value) -> Option<Finding> {
-    let name = site.pointer("/metadata/name")?.as_str()?;
+    let name = site.view().try_name()?;
     let backends: &Map<String, Value> = site.pointer("/status/backends")?.as_object()?;
     let is_healthy = |backend: &Value| backend["healthy"] == true;
     if backends.is_empty() || backends.values().any(is_healthy) {

@@ -13,9 +13,8 @@ use std::time::Duration;
 use krake_model::application::{AppPhase, ApplicationStatus};
 use krake_model::command::Action;
 use krake_model::condition::{ConditionType, Reason};
-use krake_model::{AppKey, Timestamp};
+use krake_model::{AppKey, Timestamp, Viewed as _};
 use krake_workload::jobs::Progress;
-use krake_workload::list;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -123,24 +122,25 @@ impl Rules<'_> {
         due <= self.view.now
     }
 
-    /// Notes a problem. `what` follows the application's name.
+    /// Notes a problem. `what` follows the application's name, and `detail` differs from Job to Job.
     fn report(
         &mut self,
         state: HealthState,
-        what: &str,
+        (what, detail): (&str, &str),
         help: String,
         since: Option<Timestamp>,
     ) -> &mut Finding {
         let mut finding = match self.key.job() {
             Some(job) => {
                 let namespace = &self.key.namespace;
-                let mut finding = Finding::new(format!("Job {namespace}/{job} {what}"), help);
-                // The details after the colon differ from Job to Job.
-                let cause = what.split(':').next().unwrap_or(what);
-                finding.batch = Some((namespace.clone(), cause.to_owned()));
+                let mut finding =
+                    Finding::new(format!("Job {namespace}/{job} {what}{detail}"), help);
+                finding.batch = Some((namespace.clone(), what.to_owned()));
                 finding
             }
-            None => Finding::new(format!("{} {what}", self.key), help).of(&self.key.to_string()),
+            None => {
+                Finding::new(format!("{} {what}{detail}", self.key), help).of(&self.key.to_string())
+            }
         };
         finding.since = since;
         if state == HealthState::Down {
@@ -160,13 +160,9 @@ impl Rules<'_> {
         (self.found.iter()).any(|(state, _)| *state == HealthState::Down)
     }
 
-    fn is_composed(&self) -> bool {
-        self.app["spec"]["source"]["namespace"].is_object()
-    }
-
     /// The command that goes back to an earlier revision. Plain objects have their own history.
     fn undo(&self) -> String {
-        match self.is_composed() {
+        match self.app.app_view().is_composed() {
             true => format!(
                 "`helm rollback RELEASE -n {0}` or `kubectl rollout undo KIND/NAME -n {0}`",
                 self.key.namespace
@@ -185,7 +181,7 @@ impl Rules<'_> {
             (_, Some(progress)) => format!("{progress:?}"),
             _ if self.manifests.is_empty()
                 && !self.status.copies.is_empty()
-                && self.is_composed() =>
+                && self.app.app_view().is_composed() =>
             {
                 "Empty".to_owned()
             }
@@ -202,8 +198,8 @@ impl Rules<'_> {
 /// Judges an Application by its status, and by a node's view of the federation.
 pub fn of(app: &Value, view: &View) -> Assessment {
     let status = &ApplicationStatus::deserialize(&app["status"]).unwrap_or_default();
-    let manifests = list(&app["spec"]["source"], "manifests");
-    let is_current = status.observed_generation >= app["metadata"]["generation"].as_i64();
+    let manifests = app.manifests();
+    let is_current = status.observed_generation >= app.view().generation();
     let mut rules = Rules {
         key: name_of(app).unwrap_or_else(|| AppKey::new("NAMESPACE", "NAME")),
         timeout: krake_spec::ready_timeout(&app["spec"], view.ready_timeout),

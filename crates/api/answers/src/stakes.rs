@@ -6,7 +6,7 @@ use itertools::Itertools as _;
 use krake_model::condition::ConditionType;
 use krake_model::served::{Served, ServedState};
 use krake_model::stakes::{Emptying, Outcome, Stake};
-use krake_model::{AppKey, Timestamp};
+use krake_model::{Timestamp, Viewed as _};
 use krake_workload::data::{Fate, fate_at};
 use krake_workload::list;
 use krake_workload::needs::stays_at_drained_site;
@@ -98,8 +98,7 @@ pub fn lines<'a>(stakes: impl IntoIterator<Item = &'a Stake>, how: Emptying) -> 
 /// count, because it runs nothing and has no data.
 pub fn with_status(mut stake: Stake, app: &Value, site: &str, how: Emptying) -> Option<Stake> {
     use Outcome::{Blocked, Copied, Moves, Rests, Stays};
-    let mut copies = list(&app["status"], "copies").iter();
-    let is_active = copies.any(|copy| copy["site"] == site && copy["role"] == "active");
+    let is_active = app.app_view().active().any(|copy| copy.site() == site);
     let transfer = transfer_of(app).filter(|one| one.from == site);
     match (stake.outcome, transfer) {
         (Copied | Moves, Some(transfer)) => match too_slow(app) {
@@ -126,7 +125,7 @@ pub fn with_status(mut stake: Stake, app: &Value, site: &str, how: Emptying) -> 
             stake.outcome = Rests;
             return stake.has_data.then_some(stake);
         }
-        (Copied, None) if app["status"]["standby"]["hasCrashed"] == true => {
+        (Copied, None) if app.app_view().has_crashed() => {
             stake.detail += "; it has crashed, so they may be damaged. Its standby stays as it is";
         }
         _ => {}
@@ -163,8 +162,7 @@ pub fn unanswered(name: &str, app: &Value) -> Option<Stake> {
 /// What an Application shows of itself at a site. This replaces the answer of a node up to version
 /// 0.7, which cannot tell what its owner would decide.
 pub fn of_older_node(app: &Value, site: &str, how: Emptying) -> Option<Stake> {
-    let text = |field: &str| app["metadata"][field].as_str().unwrap_or_default();
-    let (key, status) = (AppKey::new(text("namespace"), text("name")), &app["status"]);
+    let (key, status) = (app.app_view().key(), &app["status"]);
     let mut copies = list(status, "copies").iter();
     let own = copies.find(|copy| copy["site"] == site);
     let pin = &app["spec"]["placement"]["pin"];
@@ -175,7 +173,7 @@ pub fn of_older_node(app: &Value, site: &str, how: Emptying) -> Option<Stake> {
     let is_sent_away = pin["site"]
         .as_str()
         .is_some_and(|at| at != site && !is_stale)
-        || app["metadata"]["deletionTimestamp"].is_string();
+        || app.view().is_deleted();
     let fate = fate_at(app, site);
     let (outcome, detail) = match (own, fate) {
         _ if status["transfer"]["from"] == site && how != Emptying::Force => {

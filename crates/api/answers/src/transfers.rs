@@ -1,8 +1,8 @@
 //! Describes moves with data and standbys, in the same words for all commands and the dashboard.
 
-use krake_model::Timestamp;
 use krake_model::condition::{ConditionType, Reason};
 use krake_model::transfer::{Stage, StandbyStatus, TransferStatus};
+use krake_model::{Timestamp, Viewed as _};
 use krake_workload::list;
 use serde::Deserialize as _;
 use serde_json::Value;
@@ -48,7 +48,7 @@ fn unmoved(app: &Value, reason: Reason) -> Option<&str> {
     let condition = unmet(app, ConditionType::DataMoved).filter(|one| one["reason"] == reason)?;
     let observed = [condition, &app["status"]].map(|part| part["observedGeneration"].as_i64());
     let observed = observed[0].or(observed[1]).unwrap_or(i64::MAX);
-    let is_current = Some(observed) >= app["metadata"]["generation"].as_i64();
+    let is_current = Some(observed) >= app.view().generation();
     condition["message"].as_str().filter(|_| is_current)
 }
 
@@ -146,7 +146,7 @@ fn standby_line(standby: &StandbyStatus, now: Timestamp) -> String {
 
 /// The move, the standby and the origin of the data of an Application, each with a heading.
 pub fn facts(app: &Value, now: Timestamp) -> Vec<(&'static str, String)> {
-    let from = Timestamp::deserialize(&app["status"]["dataFrom"]).ok();
+    let from = app.app_view().data_from().unwrap_or_default();
     let facts = [
         transfer_of(app).map(|one| ("move", line(&one))),
         standby_of(app).map(|one| ("standby", standby_line(&one, now))),

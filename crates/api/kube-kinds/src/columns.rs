@@ -65,7 +65,7 @@ pub(crate) fn node() -> Vec<Column> {
     let status = |node: &Value| {
         let ready = is_true(node, "Ready");
         let word = if ready { "Ready" } else { "NotReady" };
-        if node.pointer("/spec/unschedulable").and_then(Value::as_bool) == Some(true) {
+        if node["spec"]["unschedulable"].as_bool() == Some(true) {
             return format!("{word},SchedulingDisabled").into();
         }
         word.into()

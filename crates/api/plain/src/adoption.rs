@@ -5,6 +5,7 @@ mod fields;
 #[cfg(test)]
 mod tests;
 
+use krake_model::Viewed as _;
 use krake_model::keys::STAY;
 use krake_workload::custom::qualified_kind;
 use krake_workload::data::{CLAIM, is_numbered, templates_of};
@@ -12,7 +13,6 @@ use krake_workload::{list, title};
 use serde_json::Value;
 
 pub use self::fields::{complete, handed_back, written};
-use crate::is_deleted;
 use crate::rights::is_for_accounts;
 
 /// The annotation of an object with the Helm release that has it.
@@ -53,14 +53,9 @@ pub enum Fate {
     Follows,
 }
 
-fn name(object: &Value) -> &str {
-    object["metadata"]["name"].as_str().unwrap_or_default()
-}
-
 /// Whether Helm has installed an object.
 pub fn is_of_helm(object: &Value) -> bool {
-    let annotations = &object["metadata"]["annotations"];
-    annotations[RELEASE].is_string() || annotations["helm.sh/hook"].is_string()
+    object.view().has(RELEASE) || object.view().has(krake_workload::hooks::HOOK)
 }
 
 /// The GitOps program that manages an object.
@@ -73,7 +68,7 @@ pub fn gitops_of(object: &Value) -> Option<&'static str> {
 
 /// Whether a binding gives the rights of this Role.
 pub fn binds(binding: &Value, role: &Value) -> bool {
-    binding["roleRef"]["kind"] == "Role" && binding["roleRef"]["name"] == name(role)
+    binding["roleRef"]["kind"] == "Role" && binding["roleRef"]["name"] == role.view().name()
 }
 
 /// Whether the cluster has created an object by itself, and no user has added to it.
@@ -81,7 +76,11 @@ fn is_of_cluster(object: &Value) -> bool {
     let (title, metadata) = (title(object), &object["metadata"]);
     let account = metadata["annotations"]["kubernetes.io/service-account.name"].as_str();
     let is_token = account.is_some_and(|account| {
-        let rest = name(object).strip_prefix(account).unwrap_or_default();
+        let rest = object
+            .view()
+            .name()
+            .strip_prefix(account)
+            .unwrap_or_default();
         let is_generated = rest.starts_with("-token-") || rest.starts_with("-dockercfg-");
         is_generated && !fields::has_author(object)
     });
@@ -89,7 +88,7 @@ fn is_of_cluster(object: &Value) -> bool {
         || (title == "Service/kubernetes" && metadata["namespace"] == "default")
         || is_token
         || (object["kind"] == "ServiceAccount"
-            && ACCOUNTS.contains(&name(object))
+            && ACCOUNTS.contains(&object.view().name())
             && !fields::has_author(object))
 }
 
@@ -98,9 +97,9 @@ pub fn fate(object: &Value, all: &[Value]) -> Fate {
     let (kind, metadata) = (&*qualified_kind(object), &object["metadata"]);
     let of_kind = |kind: &'static str| all.iter().filter(move |one| qualified_kind(one) == kind);
     let is_of_set = || {
-        let sets = of_kind("StatefulSet").filter(|set| !is_deleted(set));
+        let sets = of_kind("StatefulSet").filter(|set| !set.view().is_deleted());
         let mut templates = sets.flat_map(templates_of);
-        templates.any(|template| is_numbered(name(object), &template))
+        templates.any(|template| is_numbered(object.view().name(), &template))
     };
     // A binding of users or groups would give them rights in the federation.
     let is_for_own_accounts = || {
@@ -115,7 +114,9 @@ pub fn fate(object: &Value, all: &[Value]) -> Fate {
         bindings.any(|one| binds(one, object) && fate(one, all) == Fate::Adopted)
     };
     match kind {
-        _ if is_deleted(object) || !list(metadata, "ownerReferences").is_empty() => Fate::Follows,
+        _ if object.view().is_deleted() || !list(metadata, "ownerReferences").is_empty() => {
+            Fate::Follows
+        }
         _ if OF_RUNTIME.contains(&kind) || is_of_cluster(object) => Fate::Follows,
         CLAIM if is_of_set() && !is_of_helm(object) => Fate::Follows,
         _ if OF_SITE.contains(&kind) || metadata["labels"][STAY] == "true" => Fate::Stays,

@@ -17,6 +17,7 @@ pub mod uses;
 
 use std::fmt;
 
+use krake_model::Viewed as _;
 use krake_model::keys::PLACED;
 use serde_json::Value;
 
@@ -84,7 +85,7 @@ impl Placed {
 
     /// The note of a stored object.
     pub fn of(object: &Value) -> Option<Self> {
-        Self::read(object["metadata"]["annotations"][PLACED].as_str()?)
+        Self::read(object.view().annotation(PLACED)?)
     }
 
     /// Writes the note into a Job.

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use krake_model::Viewed as _;
 use krake_workload::shipped::{has_ended, is_protected, manifest_of, origin};
 use serde_json::Value;
 
 use crate::batch::is_apart;
-use crate::is_deleted;
 
 /// The most bytes of the manifests of a namespace. An Application may have more, which leaves room
 /// for roles, and for writes that several nodes accept at the same time.
@@ -21,7 +21,9 @@ pub fn is_release(object: &Value) -> bool {
 
 /// Whether the sites get a plain object with its namespace.
 pub fn is_sent(object: &Value) -> bool {
-    (!is_deleted(object) || is_protected(object)) && !is_release(object) && !is_apart(object)
+    (!object.view().is_deleted() || is_protected(object))
+        && !is_release(object)
+        && !is_apart(object)
 }
 
 /// The manifests of these objects. `before` are those that the sites have now.
@@ -29,7 +31,7 @@ pub fn of<'a>(objects: impl IntoIterator<Item = &'a Value>, before: &[Value]) ->
     let before = before.iter().filter_map(|one| Some((origin(one)?.0, one)));
     let before: BTreeMap<&str, &Value> = before.collect();
     let manifest = |object: &Value| {
-        let sent = before.get(object["metadata"]["uid"].as_str().unwrap_or_default());
+        let sent = before.get(object.view().uid());
         // Another manifest would be another job, and would run again.
         let kept = sent.filter(|_| has_ended(object));
         kept.map_or_else(|| manifest_of(object), |sent| (*sent).clone())

@@ -2,15 +2,16 @@
 
 use std::borrow::Cow;
 
+use krake_model::Viewed as _;
 use krake_model::condition::{ConditionType, Reason};
 use krake_model::keys::KEEP_VOLUMES;
 use krake_model::loss::looks_lost;
 use krake_model::plain::APP;
+use krake_workload::custom;
 use krake_workload::pods::spec_in;
-use krake_workload::{custom, list};
 use serde_json::{Value, json};
 
-use crate::{bundle, is_composed, is_default_account, is_deleted, manifests_of};
+use crate::{bundle, is_default_account};
 
 /// What is stored of a namespace.
 #[derive(Debug, Clone, Default)]
@@ -43,7 +44,7 @@ pub fn next(namespace: &str, contents: &Contents, now: &str) -> Step {
     let objects = contents.objects.iter();
     let mut own = objects.filter(|object| !is_default_account(object));
     let Some(old) = &contents.application else {
-        if own.all(is_deleted) && !contents.has_other_jobs {
+        if own.all(|it| it.view().is_deleted()) && !contents.has_other_jobs {
             return Step::Nothing;
         }
         let empty = json!({"apiVersion": "krake.dev/v1", "kind": "Application",
@@ -51,7 +52,7 @@ pub fn next(namespace: &str, contents: &Contents, now: &str) -> Step {
             "spec": {"source": {"namespace": {}, "manifests": []}}});
         return Step::Create(with_manifests(&empty, contents, now));
     };
-    if !is_composed(old) || is_deleted(old) {
+    if !old.app_view().is_composed() || old.view().is_deleted() {
         return Step::Nothing;
     }
     // A user's policy outlasts the objects. The API notes the client that has created an object.
@@ -69,7 +70,7 @@ pub fn next(namespace: &str, contents: &Contents, now: &str) -> Step {
     } else {
         new = with_manifests(old, contents, now);
     }
-    if new["spec"] != old["spec"] || is_deleted(&new) {
+    if new["spec"] != old["spec"] || new.view().is_deleted() {
         crate::raise_generation(&mut new);
     }
     match new == *old {
@@ -90,8 +91,10 @@ fn is_set(part: &Value) -> bool {
 /// What a write of an Application would store: that of plain objects keeps its manifests.
 pub fn as_written<'a>(application: &'a Value, stored: Option<&Value>) -> Cow<'a, Value> {
     let mut written = Cow::Borrowed(application);
-    if let Some(stored) = stored.filter(|stored| is_composed(stored) && is_composed(application)) {
-        written.to_mut()["spec"]["source"]["manifests"] = manifests_of(stored).into();
+    if let Some(stored) = stored
+        .filter(|stored| stored.app_view().is_composed() && application.app_view().is_composed())
+    {
+        written.to_mut()["spec"]["source"]["manifests"] = stored.manifests().into();
     }
     written
 }
@@ -105,7 +108,7 @@ pub(crate) fn starts_namespace(manifest: &Value) -> bool {
 }
 
 fn with_manifests(old: &Value, contents: &Contents, now: &str) -> Value {
-    let (mut new, before) = (old.clone(), manifests_of(old));
+    let (mut new, before) = (old.clone(), old.manifests());
     let mut manifests = bundle::of(&contents.objects, before);
     // Otherwise the first claim would choose a site that may be too small for the pods.
     let is_known = !before.is_empty() || manifests.iter().any(starts_namespace);
@@ -114,7 +117,7 @@ fn with_manifests(old: &Value, contents: &Contents, now: &str) -> Value {
     } else {
         manifests.clear();
     }
-    let waits = manifests.is_empty() && list(&old["status"], "copies").is_empty();
+    let waits = manifests.is_empty() && old.app_view().copies().count() == 0;
     // GitOps tools wait while `Ready` is false, so a policy that they apply first must not have it.
     let kind = match waits && old["metadata"].get("managedFields").is_some() {
         true => ConditionType::Placed,
@@ -167,16 +170,16 @@ mod tests {
         assert!(settle(&mut contents).is_null());
         contents.objects = vec![object("v1", "PersistentVolumeClaim", "data")];
         let waiting = settle(&mut contents);
-        assert!(manifests_of(&waiting).is_empty());
+        assert!(waiting.manifests().is_empty());
         assert_eq!(waiting["status"]["phase"], "Pending");
 
         contents.objects.extend(with_pod().objects);
         let composed = settle(&mut contents);
-        assert_eq!(manifests_of(&composed).len(), 2);
+        assert_eq!(composed.manifests().len(), 2);
         assert_eq!(composed["metadata"]["generation"], 2);
 
         contents.objects.pop();
-        assert_eq!(manifests_of(&settle(&mut contents)).len(), 1, "data stays");
+        assert_eq!(settle(&mut contents).manifests().len(), 1, "data stays");
     }
 
     #[test]
@@ -205,7 +208,7 @@ mod tests {
                 objects: vec![lever],
                 ..Contents::default()
             };
-            manifests_of(&settle(&mut contents)).len()
+            settle(&mut contents).manifests().len()
         });
         assert_eq!(sent, [0, 1]);
     }
@@ -227,7 +230,7 @@ mod tests {
                 is_deleted,
                 ..Contents::default()
             });
-            assert_eq!(crate::is_deleted(&after), goes);
+            assert_eq!(after.view().is_deleted(), goes);
             assert_eq!(
                 after["metadata"]["annotations"][KEEP_VOLUMES] == "true",
                 goes
@@ -243,9 +246,9 @@ mod tests {
         };
         assert!(settle(&mut contents).is_null());
         contents.objects.extend(with_pod().objects);
-        assert_eq!(manifests_of(&settle(&mut contents)).len(), 2);
+        assert_eq!(settle(&mut contents).manifests().len(), 2);
         contents.objects.pop();
-        assert!(is_deleted(&settle(&mut contents)));
+        assert!(settle(&mut contents).view().is_deleted());
     }
 
     #[test]
@@ -255,7 +258,7 @@ mod tests {
         application["status"] =
             json!({"copies": [{}], "conditions": [{"reason": "DataLooksLost"}]});
         (contents.objects, contents.application) = (Vec::new(), Some(application));
-        assert!(!is_deleted(&settle(&mut contents)));
+        assert!(!settle(&mut contents).view().is_deleted());
     }
 
     #[test]

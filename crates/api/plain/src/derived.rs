@@ -1,11 +1,10 @@
 //! The manifests of ordinary Applications, shown as plain objects that clients can only read.
 
+use krake_model::Viewed as _;
 use krake_model::plain::{PlainKind, kind_named};
 use krake_workload::jobs::Progress;
 use krake_workload::title;
 use serde_json::{Value, json};
-
-use crate::{is_composed, manifests_of};
 
 /// Whether manifests of a kind are shown. Pods come from the sites instead.
 pub fn is_derived(kind: &PlainKind) -> bool {
@@ -21,9 +20,9 @@ pub fn kind_of(manifest: &Value) -> Option<&'static PlainKind> {
 
 /// The manifests of an Application that have a kind and a name that a plain object could have.
 pub fn manifests(application: &Value) -> impl Iterator<Item = (&'static PlainKind, &str, &Value)> {
-    let all = manifests_of(application).iter();
-    all.filter(|_| !is_composed(application))
-        .filter_map(|one| Some((kind_of(one)?, one["metadata"]["name"].as_str()?, one)))
+    let all = application.manifests().iter();
+    all.filter(|_| !application.app_view().is_composed())
+        .filter_map(|one| Some((kind_of(one)?, one.view().try_name()?, one)))
 }
 
 /// The UID of an object that is not stored. It is the same at every node.

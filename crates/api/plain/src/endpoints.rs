@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use krake_model::Viewed as _;
 use krake_workload::{digest, list};
 use serde_json::{Value, json};
 
@@ -29,7 +30,7 @@ fn groups<'a>(service: &Value, pods: &[&'a Value]) -> Option<Vec<(Value, Vec<&'a
         selector.iter().all(|(key, value)| labels[key] == *value)
             && status["podIP"].is_string()
             && !matches!(status["phase"].as_str(), Some("Succeeded" | "Failed"))
-            && pod["metadata"]["deletionTimestamp"].is_null()
+            && !pod.view().is_deleted()
     };
     let mut groups = BTreeMap::<String, (Value, Vec<&Value>)>::new();
     for pod in pods.iter().filter(is_selected) {
@@ -45,10 +46,8 @@ fn groups<'a>(service: &Value, pods: &[&'a Value]) -> Option<Vec<(Value, Vec<&'a
 
 /// A pod at a site that does not answer has the phase `Unknown`.
 fn is_ready(service: &Value, pod: &Value) -> bool {
-    let mut conditions = list(&pod["status"], "conditions").iter();
     pod["status"]["phase"] != "Unknown"
-        && (service["spec"]["publishNotReadyAddresses"] == true
-            || conditions.any(|one| one["type"] == "Ready" && one["status"] == "True"))
+        && (service["spec"]["publishNotReadyAddresses"] == true || pod.view().holds("Ready"))
 }
 
 fn reference(pod: &Value) -> Value {
@@ -83,7 +82,7 @@ pub fn endpoints(service: &Value, pods: &[&Value]) -> Option<Value> {
         }
         subset
     });
-    let metadata = metadata(service, service["metadata"]["name"].as_str()?);
+    let metadata = metadata(service, service.view().try_name()?);
     Some(
         json!({"apiVersion": "v1", "kind": "Endpoints", "metadata": metadata,
         "subsets": Vec::from_iter(subsets)}),
@@ -92,7 +91,7 @@ pub fn endpoints(service: &Value, pods: &[&Value]) -> Option<Value> {
 
 /// The EndpointSlices of a Service.
 pub fn slices(service: &Value, pods: &[&Value]) -> Vec<Value> {
-    let name = service["metadata"]["name"].as_str().unwrap_or_default();
+    let name = service.view().name();
     let slice = |(ports, pods): (Value, Vec<&Value>)| {
         let mut metadata = metadata(service, &format!("{name}-{:.5}", digest(&ports)));
         metadata["labels"]["kubernetes.io/service-name"] = name.into();

@@ -20,36 +20,22 @@ pub mod owners;
 pub mod reflect;
 pub mod rights;
 
+use krake_model::Viewed as _;
 use krake_workload::custom::qualified_kind;
 use serde_json::Value;
-
-/// Whether an object was deleted, and only finalizers keep it.
-pub fn is_deleted(object: &Value) -> bool {
-    object["metadata"].get("deletionTimestamp").is_some()
-}
 
 /// The name of the ServiceAccount that every namespace has.
 pub const DEFAULT_ACCOUNT: &str = "default";
 
 /// Whether an object is that account. By itself, it needs no Application.
 pub fn is_default_account(object: &Value) -> bool {
-    qualified_kind(object) == rights::ACCOUNT && object["metadata"]["name"] == DEFAULT_ACCOUNT
-}
-
-/// Whether an Application runs the plain objects of its namespace.
-pub fn is_composed(application: &Value) -> bool {
-    application["spec"]["source"]["namespace"].is_object()
+    qualified_kind(object) == rights::ACCOUNT && object.view().name() == DEFAULT_ACCOUNT
 }
 
 /// Gives an Application its next generation.
 pub fn raise_generation(application: &mut Value) {
     let generation = &mut application["metadata"]["generation"];
     *generation = (generation.as_i64().unwrap_or(0) + 1).into();
-}
-
-/// The manifests of an Application.
-fn manifests_of(application: &Value) -> &[Value] {
-    krake_workload::list(&application["spec"]["source"], "manifests")
 }
 
 #[cfg(test)]

@@ -6,8 +6,9 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use krake_model::Viewed as _;
 use krake_model::plain::{APP, JOB_PREFIX};
-use krake_workload::{counterparts, list, title};
+use krake_workload::{counterparts, title};
 use serde_json::{Value, json};
 
 use crate::reflect::{HASH, revision_of};
@@ -27,7 +28,7 @@ fn text<'a>(value: &'a Value, field: &str) -> &'a str {
 
 /// Whether the Application with this name runs a listed object.
 fn is_run_by(object: &Value, app: &str) -> bool {
-    let mut owners = list(&object["metadata"], "ownerReferences").iter();
+    let mut owners = object.view().owners().iter();
     let application = owners.find(|owner| owner["apiVersion"] == "krake.dev/v1");
     let is_plain = app == APP || object["kind"] == "Job" && app.starts_with(JOB_PREFIX);
     application.map_or(is_plain, |owner| owner["name"] == app)
@@ -67,12 +68,12 @@ impl Owners {
     /// overrides and webhooks may have changed. The Deployments of ordinary Applications have none,
     /// and stand in themselves.
     fn stand_in(&self, set: &str, pod: &Value) -> Option<String> {
-        let hash = pod["metadata"]["labels"][HASH].as_str()?;
+        let hash = pod.view().label(HASH)?;
         let name = set.strip_suffix(hash)?.strip_suffix('-')?;
         let deployment = self.listed.get(&format!("Deployment/{name}"))?;
         let sets = self.listed.values().filter(|one| {
             one["kind"] == "ReplicaSet"
-                && one["metadata"]["ownerReferences"][0]["uid"] == deployment["metadata"]["uid"]
+                && one["metadata"]["ownerReferences"][0]["uid"] == deployment.view().uid()
         });
         let best = sets.min_by_key(|set| {
             let [lacks, has] = likeness(&set["spec"]["template"], pod);
@@ -84,7 +85,7 @@ impl Owners {
     /// Rewrites the reference to the controller of an object of the Application `app`. It stays as
     /// it is if the node does not list that controller.
     pub fn relink(&mut self, object: &mut Value, app: &str) {
-        let references = list(&object["metadata"], "ownerReferences");
+        let references = object.view().owners();
         let Some(at) = references.iter().position(|one| one["controller"] == true) else {
             return;
         };

@@ -19,10 +19,10 @@ mod status;
 mod tests;
 mod warnings;
 
-use krake_model::Timestamp;
 use krake_model::command::Action;
 use krake_model::condition::EventReason;
 use krake_model::decision::Candidate;
+use krake_model::{Timestamp, Viewed as _};
 use krake_workload::custom;
 use krake_workload::shipped::has_ended;
 use serde_json::Value;
@@ -58,7 +58,7 @@ pub struct Namespace<'a> {
 
 /// The command that explains the placement of a plain object's namespace.
 fn why_command(object: &Value) -> String {
-    let namespace = object["metadata"]["namespace"].as_str();
+    let namespace = object.view().try_namespace();
     let app = krake_model::AppKey::new(namespace.unwrap_or("NAMESPACE"), krake_model::plain::APP);
     app.command(Action::Why)
 }
@@ -88,9 +88,7 @@ pub fn reflect(namespace: Namespace<'_>, now: Timestamp) -> Changes {
     let (derived, own): (Vec<&Value>, Vec<&Value>) = objects
         .iter()
         .partition(|object| matches!(kind(object), "ReplicaSet" | "ControllerRevision"));
-    let is_of = |one: &Value, owner: &Value| {
-        one["metadata"]["ownerReferences"][0]["uid"] == owner["metadata"]["uid"]
-    };
+    let is_of = |one: &Value, owner: &Value| one.view().is_owned_by(owner);
     for &stored in &own {
         let mut object = stored.clone();
         if deletion::release(&mut object, namespace) {

@@ -3,11 +3,10 @@
 
 use std::collections::BTreeSet;
 
+use krake_model::Viewed as _;
 use krake_workload::list;
 use krake_workload::shipped::manifest_of;
 use serde_json::Value;
-
-use crate::is_deleted;
 
 /// The kind of subjects that exist only at the sites.
 pub const ACCOUNT: &str = "ServiceAccount";
@@ -21,11 +20,11 @@ pub fn is_for_accounts(binding: &Value) -> bool {
 /// The manifests of the bindings for ServiceAccounts, and of the Roles that they name.
 pub fn manifests(roles: &[Value], bindings: &[Value]) -> Vec<Value> {
     let bindings = bindings.iter();
-    let bindings = bindings.filter(|one| is_for_accounts(one) && !is_deleted(one));
+    let bindings = bindings.filter(|one| is_for_accounts(one) && !one.view().is_deleted());
     let references = bindings.clone().map(|binding| &binding["roleRef"]);
     let references = references.filter(|role| role["kind"] == "Role");
     let named: BTreeSet<_> = references.map(|role| role["name"].as_str()).collect();
-    let is_named = |role: &&Value| named.contains(&role["metadata"]["name"].as_str());
+    let is_named = |role: &&Value| named.contains(&role.view().try_name());
     let roles = roles.iter().filter(is_named).map(manifest_of);
     roles.chain(bindings.map(binding)).collect()
 }

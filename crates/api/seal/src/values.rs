@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use krake_model::Viewed as _;
 use krake_workload::machines::{API_VERSION, MACHINE, STACK};
 use krake_workload::secrets::means_secret;
 use serde_json::Value;
@@ -160,7 +161,7 @@ pub fn open_hashes(object: &Value) -> BTreeSet<String> {
             }
         }
         // Kustomize appends ten characters of this alphabet.
-        let name = one["metadata"]["name"].as_str().unwrap_or_default();
+        let name = one.view().name();
         let end = name.rsplit_once('-').unwrap_or_default().1;
         if one["kind"] == "Secret"
             && end.len() == 10

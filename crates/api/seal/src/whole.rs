@@ -10,7 +10,7 @@ use krake_model::keys::{ASSIGNED, KEEP_VOLUMES, REFUSED, SITE};
 use krake_model::plain::APP;
 use krake_model::several::Override;
 use krake_model::volume::VolumeSpec;
-use krake_model::{AppKey, AppUid, NodeId};
+use krake_model::{AppKey, AppUid, NodeId, Viewed as _};
 use krake_workload::data::Claims;
 use krake_workload::history::History;
 use krake_workload::shipped::{self, REVISION};
@@ -120,10 +120,6 @@ fn is_application(object: &Value) -> bool {
     object["kind"] == "Application"
 }
 
-fn is_deleted(object: &Value) -> bool {
-    object["metadata"].get("deletionTimestamp").is_some()
-}
-
 /// What its user has written of an object. `None` if it hides a field as assigned by a site.
 fn written(object: &Value) -> Option<Value> {
     let (mut own, noted) = (object.clone(), shipped::assigned(object));
@@ -196,7 +192,7 @@ impl Tagged {
         // An owner adds this annotation when it deletes an application whose Jobs have ended.
         let epoch = epoch_of(&object).or_else(|| {
             let mut before =
-                (is_application(&object) && is_deleted(&object)).then(|| object.clone())?;
+                (is_application(&object) && object.view().is_deleted()).then(|| object.clone())?;
             take(&mut before, "/metadata/annotations", KEEP_VOLUMES);
             epoch_of(&before)
         })?;
@@ -330,7 +326,7 @@ impl Whole {
     ) -> Option<()> {
         self.write(keys, key, &mut stored.object, is_sent)?;
         self.objects.get_mut(key)?.tag = stored.tag;
-        if is_application(&stored.object) && !is_deleted(&stored.object) {
+        if is_application(&stored.object) && !stored.object.view().is_deleted() {
             let confirmation = of_application(self.uid?);
             self.deletions.retain(|one| *one != confirmation);
         }
@@ -344,8 +340,8 @@ impl Whole {
     }
 
     fn take_application(&mut self, object: &Value) -> Option<()> {
-        let uid = object["metadata"]["uid"].as_str()?.parse().ok();
-        let manifests = list(&object["spec"]["source"], "manifests");
+        let uid = object.view().try_uid()?.parse().ok();
+        let manifests = object.manifests();
         let overrides = json!(list(&object["spec"], "overrides"));
         let overrides: Vec<Override> = serde_json::from_value(overrides).ok()?;
         let since = self.has_data_since.filter(|_| uid == self.uid);
@@ -397,7 +393,7 @@ impl Whole {
             let has_word = self
                 .uid
                 .is_some_and(|uid| self.deletes(&of_application(uid)));
-            !may_be_older && has_word && is_application(&object) && !is_deleted(&object)
+            !may_be_older && has_word && is_application(&object) && !object.view().is_deleted()
         };
         if !is_allowed || is_revived() {
             return None;

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use self::ConditionType::*;
+use crate::Viewed as _;
 use crate::application::AppPhase;
 
 /// Defines an enum that is sent as the name of its variant. Each row has the details and the
@@ -82,8 +83,7 @@ names! {
 impl ConditionType {
     /// The condition of this type in the status of an object.
     pub fn of<'a>(&self, object: &'a Value) -> Option<&'a Value> {
-        let all = object["status"]["conditions"].as_array()?;
-        all.iter().find(|one| one["type"] == *self)
+        object.view().condition(self.as_str())
     }
 }
 

@@ -25,6 +25,8 @@ pub const TOO_OLD: &str = "its newest value is too old";
 pub const SERVED_ELSEWHERE: &str = "; another site serves this kind";
 /// Ends the refusal by a site that could never run all parallel pods of a Job at once.
 pub const TOO_WIDE: &str = "; a Job has more parallel pods than would ever fit there";
+/// Ends the reason against a site whose gateway is missing, or lacks an ingress controller.
+pub const FOR_EXPOSE: &str = ", which spec.expose needs";
 /// Begins the reason against a site that stayed busy or did not answer a request for capacity.
 pub const GIVEN_UP: &str = "it could not be asked";
 /// Follows the plain object because of which a site refuses a new copy.
@@ -95,6 +97,8 @@ pub enum Marker {
     TooWide,
     /// A site stayed busy, or did not answer.
     GivenUp,
+    /// A site cannot publish what `spec.expose` names.
+    NoGateway,
     /// A Job's saving is an increase of its metric.
     Gain,
 }
@@ -107,6 +111,7 @@ impl FromText<'_> for Marker {
             _ if text.starts_with(TOO_OLD) => Some(Self::TooOld),
             _ if text.ends_with(SERVED_ELSEWHERE) => Some(Self::ServedElsewhere),
             _ if text.ends_with(TOO_WIDE) => Some(Self::TooWide),
+            _ if text.ends_with(FOR_EXPOSE) => Some(Self::NoGateway),
             _ if text.starts_with(GIVEN_UP) => Some(Self::GivenUp),
             _ if text.split_inclusive(' ').any(|word| word == MORE) => Some(Self::Gain),
             _ => None,
@@ -138,6 +143,11 @@ impl<'a> FromText<'a> for Blame<'a> {
         let (subject, why) = text.split_once(BLAME)?;
         Some(Self { subject, why })
     }
+}
+
+/// Whether a copy's message blames the object with this title. Sites name a failed hook only there.
+pub fn blames(message: &str, title: &str) -> bool {
+    message.contains(&format!("{title} "))
 }
 
 /// What is wrong with a field. The causes in a Kubernetes `Status` have no field for this.

@@ -13,6 +13,7 @@
 //! - [`report`]: what each site tells the others about itself
 //! - [`decision`]: why an application runs where it does
 
+pub mod app_view;
 pub mod application;
 pub mod assignment;
 pub mod backoff;
@@ -32,6 +33,7 @@ pub mod legacy;
 pub mod loss;
 pub mod member;
 pub mod metric;
+pub mod object;
 pub mod origin;
 pub mod phase;
 pub mod plain;
@@ -48,12 +50,14 @@ pub mod traffic;
 pub mod transfer;
 pub mod volume;
 
+pub use app_view::{AppOrigin, AppView};
 pub use application::{AppKey, ApplicationSpec};
 pub use decision::DecisionRecord;
 pub use epoch::Epoch;
 pub use ids::{AppUid, FederationId, GroupId, NodeId};
 pub use member::{Genesis, Invitation, Member, SiteRecord};
 pub use metric::MetricDefinition;
+pub use object::{ObjectView, Viewed};
 pub use report::{SignedReport, SiteReport};
 pub use resources::Resources;
 pub use revision::Revision;

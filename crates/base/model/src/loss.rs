@@ -6,8 +6,8 @@ use crate::keys::{CONFIRMED_CAPTURE, CONFIRMED_LOSS};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::Timestamp;
 use crate::decision::Target;
+use crate::{Timestamp, Viewed as _};
 
 /// One start of an application without its data: an entry of `status.losses`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
@@ -55,7 +55,7 @@ pub fn holds(app: &Value) -> Vec<&str> {
 
 /// The capture that the user has named for the present pin of an Application.
 pub fn confirmed_capture(app: &Value) -> Option<Timestamp> {
-    let text = app["metadata"]["annotations"][CONFIRMED_CAPTURE].as_str()?;
+    let text = app.view().annotation(CONFIRMED_CAPTURE)?;
     let (capture, request) = text.split_once(' ')?;
     let is_current = app["spec"]["placement"]["pin"]["requestedAt"] == request;
     serde_json::from_value(capture.into())
@@ -78,13 +78,13 @@ pub fn left_out(jobs: &[impl AsRef<str>]) -> String {
 
 /// Whether the standby of an Application may have the only data.
 pub fn looks_lost(app: &Value) -> bool {
-    let mut conditions = app["status"]["conditions"].as_array().into_iter().flatten();
+    let mut conditions = app.view().conditions().iter();
     conditions.any(|one| one["reason"] == crate::condition::Reason::DataLooksLost)
 }
 
 /// The ids of the losses that the user of an Application has confirmed.
 pub fn confirmed(app: &Value) -> Vec<String> {
-    let ids = app["metadata"]["annotations"][CONFIRMED_LOSS].as_str();
+    let ids = app.view().annotation(CONFIRMED_LOSS);
     let ids = ids.into_iter().flat_map(|ids| ids.split(','));
     ids.map(|id| id.trim().to_owned()).collect()
 }

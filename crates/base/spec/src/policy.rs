@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use krake_model::AppView;
 use krake_model::application::{
     ApplicationSpec, FailoverMode, MigrationStrategy, Pin, ScoreStrategy,
 };
@@ -241,7 +242,5 @@ fn default_ready_timeout(manifests: &[Value], default: Duration) -> Duration {
 pub fn ready_timeout(spec: &Value, default: Duration) -> Duration {
     let own = spec["migration"]["readyTimeout"].as_str();
     own.and_then(|text| humantime::parse_duration(text).ok())
-        .unwrap_or_else(|| {
-            default_ready_timeout(krake_workload::list(&spec["source"], "manifests"), default)
-        })
+        .unwrap_or_else(|| default_ready_timeout(AppView::of_spec(spec).manifests(), default))
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::slice;
 
+use krake_model::Viewed as _;
 use krake_model::traffic::{Expose, Protocol};
 use krake_workload::list;
 use krake_workload::services::{ingress_hosts, tcp_ports};
@@ -18,16 +19,13 @@ fn direct(ingress: &Value, services: &[Value]) -> Option<Expose> {
     let mut backends = backends.chain(ingress["spec"].get("defaultBackend"));
     let first = backends.next()?;
     let (name, wanted) = (&first["service"]["name"], &first["service"]["port"]);
-    let service = services.iter().find(|one| one["metadata"]["name"] == *name);
+    let service = services.iter().find(|one| one.view().name() == *name);
     let by_name = || {
         let found = tcp_ports(service?).find(|(_, port)| port["name"] == wanted["name"]);
         Some(found?.0)
     };
     let number = wanted["number"].as_u64().and_then(|it| it.try_into().ok());
-    let hosts = ingress_hosts(
-        slice::from_ref(ingress),
-        ingress["metadata"]["name"].as_str()?,
-    )?;
+    let hosts = ingress_hosts(slice::from_ref(ingress), ingress.view().try_name()?)?;
     let entry = Expose {
         service: Some(name.as_str()?.to_owned()),
         port: Some(number.or_else(by_name)?),
@@ -46,8 +44,7 @@ pub fn advice(
     exposed: &[Expose],
     offered: Gateway,
 ) -> Option<String> {
-    let metadata = &ingress["metadata"];
-    let (namespace, name) = (metadata["namespace"].as_str()?, metadata["name"].as_str()?);
+    let (namespace, name) = (ingress.view().try_namespace()?, ingress.view().try_name()?);
     let hosts = ingress_hosts(slice::from_ref(ingress), name)?;
     let direct = direct(ingress, services);
     let is_service = |entry: &Expose| {
@@ -89,7 +86,12 @@ pub fn advice(
     ))
 }
 
-/// The arguments of `krakectl expose` for the entry of a Service.
+/// The arguments of `krakectl expose` that publish the Service of an Ingress in its place.
+pub fn instead_of(ingress: &Value, services: &[Value], namespace: &str) -> Option<String> {
+    arguments(&direct(ingress, services)?, namespace)
+}
+
+/// The same for the entry of a Service.
 fn arguments(entry: &Expose, namespace: &str) -> Option<String> {
     let (service, port) = (entry.service.as_ref()?, entry.port?);
     let hosts = String::from_iter(entry.hosts.iter().map(|host| format!(" --host {host}")));
@@ -129,7 +131,7 @@ pub fn route_advice(route: &Value, exposed: &[Expose]) -> Option<String> {
     Some(format!(
         "{} is not published through the gateways, which do not read its matches and filters. To publish {which}: krakectl expose {}",
         krake_workload::title(route),
-        arguments(&entry, route["metadata"]["namespace"].as_str()?)?
+        arguments(&entry, route.view().try_namespace()?)?
     ))
 }
 

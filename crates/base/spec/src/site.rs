@@ -31,7 +31,7 @@ pub fn labels_of(object: &Value) -> BTreeMap<String, String> {
     if let Some(operator) = text("/spec/operator") {
         labels.insert("operator".to_owned(), operator.to_owned());
     }
-    let own = object.pointer("/spec/labels").and_then(Value::as_object);
+    let own = object["spec"]["labels"].as_object();
     for (key, value) in own.into_iter().flatten() {
         if let Some(value) = value.as_str() {
             labels.insert(key.clone(), value.to_owned());

@@ -1,6 +1,7 @@
 //! Plain objects of custom kinds. Such a kind may have the name of another one, as Knative's
 //! Service has, so only its group tells them apart.
 
+use krake_model::Viewed as _;
 use krake_model::keys::OPTIONAL;
 use krake_model::plain::is_custom_group;
 use serde_json::Value;
@@ -19,7 +20,7 @@ pub fn group_of(object: &Value) -> Option<&str> {
 
 /// Whether an object or a definition has the annotation [`OPTIONAL`].
 pub fn is_marked_optional(object: &Value) -> bool {
-    object["metadata"]["annotations"][OPTIONAL] == "true"
+    object.view().is_marked(OPTIONAL)
 }
 
 /// Whether a site that cannot apply this manifest runs the namespace without it.

@@ -5,8 +5,9 @@ pub mod deletion;
 
 use std::collections::BTreeSet;
 
+use krake_model::Viewed as _;
 use krake_model::application::FailoverMode;
-use serde::Deserialize as _;
+use krake_model::transfer::DataMigration;
 use serde_json::Value;
 
 use crate::needs::{has_data, kind_of};
@@ -49,10 +50,9 @@ pub fn fate_at(app: &Value, site: &str) -> Option<Fate> {
     if !list(&app["status"], "copies").iter().any(is_there) || !has_data(app) {
         return None;
     }
-    let spec = &app["spec"];
-    let migrates = spec["migration"]["enabled"].as_bool();
-    let mode = FailoverMode::deserialize(&spec["failover"]["mode"]).ok();
-    let claims = Claims::of(list(&spec["source"], "manifests"));
+    let migrates = app.app_view().migrates().unwrap_or_default();
+    let mode = app.app_view().failover_mode().unwrap_or_default();
+    let claims = Claims::of(app.manifests());
     let starts_empty =
         allows_empty_volumes(migrates, mode) && claims.machines.is_empty() && !guards_data(app);
     Some(if starts_empty {
@@ -64,12 +64,15 @@ pub fn fate_at(app: &Value, site: &str) -> Option<Fate> {
 
 /// Whether the volumes of an Application follow it by themselves.
 pub fn follows(app: &Value) -> bool {
-    app["spec"]["migration"]["data"] == "copy"
+    matches!(
+        app.app_view().data_migration(),
+        Ok(Some(DataMigration::Copy))
+    )
 }
 
 /// [`krake_model::ApplicationSpec::guards_data`] for an Application in JSON.
 pub fn guards_data(app: &Value) -> bool {
-    follows(app) || app["spec"]["standby"].is_object()
+    follows(app) || app.app_view().has_standby()
 }
 
 /// Whether a spec with this `migration.enabled` and `failover.mode` lets an application leave its
@@ -86,10 +89,10 @@ pub fn is_numbered(claim: &str, template: &str) -> bool {
 
 /// The names of the claims of a StatefulSet, without the number of the pod.
 pub fn templates_of(set: &Value) -> impl Iterator<Item = String> {
-    let name = set["metadata"]["name"].as_str().unwrap_or_default();
+    let name = set.view().name();
     let templates = list(&set["spec"], "volumeClaimTemplates").iter();
     templates.map(move |template| {
-        let template = template["metadata"]["name"].as_str().unwrap_or_default();
+        let template = template.view().name();
         // No valid name is longer, and each template gets a copy.
         format!("{template}-{name:.253}-")
     })
@@ -106,7 +109,7 @@ impl Claims {
     pub fn of(manifests: &[Value]) -> Self {
         let mut claims = Self::default();
         for manifest in manifests {
-            let name = manifest["metadata"]["name"].as_str().unwrap_or_default();
+            let name = manifest.view().name();
             match kind_of(manifest).as_str() {
                 "v1/PersistentVolumeClaim" => drop(claims.declared.insert(name.to_owned())),
                 "apps/v1/StatefulSet" => claims.templates.extend(templates_of(manifest)),

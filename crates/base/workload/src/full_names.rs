@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use krake_model::Viewed as _;
 use serde_json::Value;
 
 use crate::calls::calls;
@@ -54,7 +55,7 @@ impl FullName {
 pub fn find(objects: &[Value], is_service: impl Fn(&str, &str) -> bool) -> BTreeSet<FullName> {
     let services = objects.iter().filter(|one| one["kind"] == "Service");
     let services: BTreeSet<&str> = services
-        .filter_map(|service| service["metadata"]["name"].as_str())
+        .filter_map(|service| service.view().try_name())
         .collect();
     // A Service may be written after its clients, or by another application.
     let hosts = calls(objects, "");

@@ -1,5 +1,6 @@
 //! Helm's hooks: objects that are created before or after the others, and only at some events.
 
+use krake_model::Viewed as _;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -41,7 +42,7 @@ pub enum Step<'a> {
 }
 
 fn words<'a>(manifest: &'a Value, key: &str) -> impl Iterator<Item = &'a str> + use<'a> {
-    let text = manifest["metadata"]["annotations"][key].as_str();
+    let text = manifest.view().annotation(key);
     text.into_iter()
         .flat_map(|text| text.split(','))
         .map(str::trim)
@@ -85,10 +86,7 @@ impl<'a> Chart<'a> {
                 chart.plain.push(manifest);
             } else if words(manifest, HOOK).any(|event| EVENTS.contains(&event)) {
                 chart.hooks.push(manifest);
-            } else if !manifest["metadata"]["annotations"][HOOK]
-                .as_str()
-                .is_some_and(is_for_later)
-            {
+            } else if !manifest.view().annotation(HOOK).is_some_and(is_for_later) {
                 chart.plain.push(manifest);
             }
         }
@@ -100,11 +98,7 @@ impl<'a> Chart<'a> {
                 .next()
                 .and_then(|text| text.parse().ok());
             let runs = matches!(hook["kind"].as_str(), Some("Job" | "Pod"));
-            (
-                weight.unwrap_or(0_i64),
-                hook["metadata"]["name"].as_str(),
-                runs,
-            )
+            (weight.unwrap_or(0_i64), hook.view().try_name(), runs)
         });
         chart
     }

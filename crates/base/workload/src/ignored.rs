@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use krake_model::Viewed as _;
 use krake_model::keys::IGNORE_FIELDS;
 use serde_json::{Value, json};
 
@@ -88,7 +89,7 @@ impl Field {
 
 /// The text of an object's annotation, which is empty if it has none.
 pub fn annotation(object: &Value) -> &str {
-    let text = object["metadata"]["annotations"][IGNORE_FIELDS].as_str();
+    let text = object.view().annotation(IGNORE_FIELDS);
     text.unwrap_or_default()
 }
 

@@ -33,6 +33,7 @@ pub mod variant;
 
 use std::collections::HashMap;
 
+use krake_model::Viewed as _;
 use serde_json::Value;
 
 /// A value that Kubernetes would refuse.
@@ -74,12 +75,7 @@ pub fn digest(manifest: &Value) -> String {
 
 /// Kind and name of an object, such as `Deployment/web`.
 pub fn title(manifest: &Value) -> String {
-    let (kind, name) = (&manifest["kind"], &manifest["metadata"]["name"]);
-    format!(
-        "{}/{}",
-        kind.as_str().unwrap_or_default(),
-        name.as_str().unwrap_or_default()
-    )
+    format!("{}/{}", manifest.view().kind().1, manifest.view().name())
 }
 
 /// Whether another project than Kubernetes and Krake defines the kinds of this `apiVersion`.

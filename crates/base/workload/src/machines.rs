@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use krake_model::Resources;
 use krake_model::cause::{Warning, WarningKind};
 use krake_model::ids::is_dns_label;
 use krake_model::resources::parse_quantity;
+use krake_model::{Resources, Viewed as _};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
@@ -250,7 +250,7 @@ impl Machine {
     /// # Errors
     /// The first field that is wrong.
     pub fn read(manifest: &Value) -> Result<Self, Unreadable> {
-        let name = manifest["metadata"]["name"].as_str().unwrap_or_default();
+        let name = manifest.view().name();
         if !is_dns_label(name)
             || name.len() > NAME_BYTES_MAX
             || !name.starts_with(|c: char| c.is_ascii_lowercase())

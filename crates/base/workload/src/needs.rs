@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use krake_model::Resources;
+use krake_model::{Resources, Viewed as _};
 use serde_json::Value;
 
 use crate::data::{Claims, follows};
@@ -205,26 +205,21 @@ pub fn needs_of(manifests: &[Value]) -> Result<Needs, Vec<(String, String)>> {
 
 /// Whether an Application has data, by its manifests or by the claims that its site has found.
 pub fn has_data(app: &Value) -> bool {
-    let manifests = list(&app["spec"]["source"], "manifests");
+    let manifests = app.manifests();
     !list(&app["status"], "claims").is_empty() || Claims::of(manifests).has_data()
 }
 
 /// Whether an application is meant to stay at its site while that is drained: its data does not
 /// move, or its user does not let it.
 pub fn stays_at_drained_site(app: &Value) -> bool {
-    let allowed = app["spec"]["migration"]["enabled"].as_bool();
-    app["spec"]["placement"].get("pin").is_some()
+    let allowed = app.app_view().migrates().unwrap_or_default();
+    app.app_view().is_pinned()
         || allowed.map_or_else(|| has_data(app) && !follows(app), |allowed| !allowed)
 }
 
 /// The `group/version/Kind` of a manifest.
 pub fn kind_of(manifest: &Value) -> String {
-    let text = |key: &str| {
-        manifest
-            .get(key)
-            .and_then(Value::as_str)
-            .unwrap_or_default()
-    };
+    let text = |key: &str| manifest[key].as_str().unwrap_or_default();
     format!("{}/{}", text("apiVersion"), text("kind"))
 }
 
@@ -234,9 +229,9 @@ fn defined_kinds(manifests: &[Value]) -> BTreeSet<String> {
         if manifest.get("kind").and_then(Value::as_str) != Some("CustomResourceDefinition") {
             continue;
         }
-        let group = manifest.pointer("/spec/group").and_then(Value::as_str);
-        let kind = manifest.pointer("/spec/names/kind").and_then(Value::as_str);
-        let versions = manifest.pointer("/spec/versions").and_then(Value::as_array);
+        let group = manifest["spec"]["group"].as_str();
+        let kind = manifest["spec"]["names"]["kind"].as_str();
+        let versions = manifest["spec"]["versions"].as_array();
         if let (Some(group), Some(kind), Some(versions)) = (group, kind, versions) {
             for version in versions {
                 if let Some(name) = version.get("name").and_then(Value::as_str) {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use krake_model::Viewed as _;
 use krake_model::ids::is_dns_label;
 use krake_model::keys::{OFFER, OFFER_TO};
 use serde_json::Value;
@@ -67,7 +68,7 @@ impl PodNames {
         let sets = manifests.iter().filter(is_set);
         let sets = sets.filter(|set| set["spec"]["serviceName"] == service);
         let mut names = sets.flat_map(|set| {
-            let (name, spec) = (set["metadata"]["name"].as_str(), &set["spec"]);
+            let (name, spec) = (set.view().try_name(), &set["spec"]);
             let most = scalers_of(set, manifests).map(|scaler| scaler.most);
             let count = most.fold(spec["replicas"].as_u64().unwrap_or(1), u64::max);
             let first = spec["ordinals"]["start"].as_u64().unwrap_or(0);

@@ -1,5 +1,6 @@
 //! Which missing pods take an application down.
 
+use krake_model::Viewed as _;
 use krake_model::served::ServedState;
 use serde_json::Value;
 
@@ -25,7 +26,7 @@ pub fn lasting_pods(manifest: &Value) -> Option<&Value> {
             pods.template["spec"]["restartPolicy"].as_str(),
             Some("Never" | "OnFailure")
         )
-        || !manifest["metadata"]["annotations"][HOOK].is_null();
+        || manifest.view().has(HOOK);
     (pods.count > 0 && !ends).then_some(pods.template)
 }
 
@@ -42,7 +43,7 @@ pub fn is_service(manifests: &[Value]) -> bool {
 
 /// What it means if the Service `name` has no ready pod at a port, or at any of its ports.
 pub fn without_pods(manifests: &[Value], name: &str, port: Option<u16>) -> ServedState {
-    let is_it = |one: &&Value| one["kind"] == "Service" && one["metadata"]["name"] == name;
+    let is_it = |one: &&Value| one["kind"] == "Service" && one.view().name() == name;
     let Some(service) = manifests.iter().find(is_it) else {
         let is_off = machines::all(manifests).any(|one| one.name == name && one.replicas == 0);
         return match is_off {

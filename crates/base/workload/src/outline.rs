@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use krake_model::Viewed as _;
 use serde_json::Value;
 
 use crate::data::Claims;
@@ -68,7 +69,7 @@ impl Outline {
             let kind = manifest["spec"]["type"].as_str();
             manifest["kind"] == "Service" && matches!(kind, Some("LoadBalancer" | "NodePort"))
         });
-        let exposed = exposed.filter_map(|service| service["metadata"]["name"].as_str());
+        let exposed = exposed.filter_map(|service| service.view().try_name());
         let full_names = full_names::find(manifests, |_, _| false).into_iter();
         let jobs = manifests.iter().filter_map(JobOutline::of);
         let claims = Claims::of(manifests);
@@ -78,13 +79,8 @@ impl Outline {
             .clone()
             .next()
             .filter(|_| with_pods.all(is_refused));
-        let qualified = |one: &Value| {
-            format!(
-                "{}/{}",
-                custom::qualified_kind(one),
-                one["metadata"]["name"].as_str().unwrap_or_default()
-            )
-        };
+        let qualified =
+            |one: &Value| format!("{}/{}", custom::qualified_kind(one), one.view().name());
         Self {
             runs: runs_of(if claims.has_data() { manifests } else { &[] }),
             refused: refused.map(qualified).collect(),

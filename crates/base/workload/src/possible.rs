@@ -7,8 +7,8 @@
 
 use std::borrow::Cow;
 
-use krake_model::ApplicationSpec;
 use krake_model::several::{Bundle, Override};
+use krake_model::{AppView, ApplicationSpec, Viewed as _};
 use serde_json::Value;
 
 use crate::history::History;
@@ -44,9 +44,9 @@ impl<'a> Content<'a> {
         let spec = &application["spec"];
         let overrides = list(spec, "overrides").iter();
         Self {
-            manifests: list(&spec["source"], "manifests"),
+            manifests: AppView::of_spec(spec).manifests(),
             patches: overrides.map(|entry| &entry["patch"]).collect(),
-            is_open: spec["source"]["namespace"].is_object(),
+            is_open: AppView::of_spec(spec).is_composed(),
         }
     }
 
@@ -124,11 +124,7 @@ impl<'a> Content<'a> {
 /// The earlier revisions that a failover or a rollback can start without a write of the Application.
 pub fn earlier(application: &Value, history: impl FnOnce() -> Option<History>) -> Vec<Bundle> {
     let status = &application["status"];
-    let is_ready = list(status, "conditions")
-        .iter()
-        .any(|one| one["type"] == "Ready" && one["status"] == "True");
-    let is_settled =
-        is_ready && status["observedGeneration"] == application["metadata"]["generation"];
+    let is_settled = application.view().holds("Ready") && application.view().is_observed();
     // Plain objects go back only during a rollout in stages.
     let goes_back = !Content::of(application).is_open || status["rollout"].is_object();
     let ready = status["lastReady"]["revision"]
@@ -140,7 +136,7 @@ pub fn earlier(application: &Value, history: impl FnOnce() -> Option<History>) -
     else {
         return Vec::new();
     };
-    let newest = list(&application["spec"]["source"], "manifests");
+    let newest = application.manifests();
     let revisions = history.revisions.iter().rev().skip(1);
     let bundles = revisions
         .filter(|one| one.digest == ready)

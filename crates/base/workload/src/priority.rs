@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use krake_model::Viewed as _;
 use krake_model::keys::LEFT_OUT;
 use serde_json::Value;
 
@@ -95,7 +96,7 @@ pub fn without(object: &Value, priorities: &[&(String, Priority)]) -> Value {
 
 /// The priorities that the site has left out of an object, as text.
 pub fn left_out(live: &Value) -> Option<&str> {
-    live["metadata"]["annotations"][LEFT_OUT].as_str()
+    live.view().annotation(LEFT_OUT)
 }
 
 #[cfg(test)]

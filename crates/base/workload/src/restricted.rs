@@ -5,12 +5,13 @@
 
 use std::collections::BTreeSet;
 
+use krake_model::Viewed as _;
 use krake_model::keys::EARLIER;
 use serde_json::{Value, json};
 
 use crate::history::History;
 use crate::possible::Content;
-use crate::{list, title};
+use crate::title;
 
 /// A restricted field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,11 +79,11 @@ pub fn uses(object: &Value) -> Vec<Use<'_>> {
 
 /// The uses that predate the restriction, in all revisions of a stored Application.
 pub fn earlier(application: &Value, history: impl FnOnce() -> Option<History>) -> Vec<String> {
-    if let Some(noted) = application["metadata"]["annotations"][EARLIER].as_str() {
+    if let Some(noted) = application.view().annotation(EARLIER) {
         return serde_json::from_str(noted).unwrap_or_default();
     }
     let mut all = uses_in(&Content::of(application));
-    let newest = list(&application["spec"]["source"], "manifests");
+    let newest = application.manifests();
     if let Some(history) = application.is_object().then(history).flatten() {
         for revision in &history.revisions {
             let manifests = history.manifests(revision, newest).unwrap_or_default();
@@ -101,9 +102,8 @@ fn uses_in(content: &Content<'_>) -> BTreeSet<String> {
 
 /// Keeps a write of an Application from adding to its earlier uses. `old` may be null.
 pub fn note_earlier(old: &Value, new: &mut Value, history: impl FnOnce() -> Option<History>) {
-    let is_affected = |one: &Value| {
-        !one["metadata"]["annotations"][EARLIER].is_null() || !uses_in(&Content::of(one)).is_empty()
-    };
+    let is_affected =
+        |one: &Value| one.view().has(EARLIER) || !uses_in(&Content::of(one)).is_empty();
     if is_affected(old) || is_affected(new) {
         new["metadata"]["annotations"][EARLIER] = json!(earlier(old, history)).to_string().into();
     }

@@ -1,5 +1,6 @@
 //! Autoscalers that an application brings for its own objects.
 
+use krake_model::Viewed as _;
 use serde_json::Value;
 
 /// The most pods of a `ScaledObject` that sets no number.
@@ -51,7 +52,7 @@ impl<'a> Scaler<'a> {
     /// Whether it scales the object of this manifest. Kubernetes also finds a kind in lower case.
     pub fn scales(&self, manifest: &Value) -> bool {
         let kind = manifest["kind"].as_str().unwrap_or_default();
-        kind.eq_ignore_ascii_case(self.target.0) && manifest["metadata"]["name"] == self.target.1
+        kind.eq_ignore_ascii_case(self.target.0) && manifest.view().name() == self.target.1
     }
 }
 

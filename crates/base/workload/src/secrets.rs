@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use krake_model::AppView;
 use krake_model::keys::{GENERATION, OBJECT};
 use serde_json::Value;
 
@@ -64,7 +65,7 @@ fn is_secret(manifest: &Value) -> bool {
 pub fn has_secrets(application: &Value) -> bool {
     let spec = &application["spec"];
     let patches = list(spec, "overrides").iter().map(|entry| &entry["patch"]);
-    let mut written = list(&spec["source"], "manifests").iter().chain(patches);
+    let mut written = AppView::of_spec(spec).manifests().iter().chain(patches);
     written.any(is_secret)
 }
 

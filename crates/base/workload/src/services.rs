@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use base64::Engine as _;
+use krake_model::Viewed as _;
 use krake_model::keys::OFFER;
 use serde_json::Value;
 
@@ -103,7 +104,7 @@ fn of_kind<'a>(
     let found = manifests
         .iter()
         .filter(move |one| one["apiVersion"] == api && one["kind"] == kind);
-    found.filter_map(|one| Some((one["metadata"]["name"].as_str()?, one)))
+    found.filter_map(|one| Some((one.view().try_name()?, one)))
 }
 
 /// The ports of a machine are a Service of its name.
@@ -113,7 +114,7 @@ fn of_machine(manifest: &Value) -> Option<Service> {
         .ok()?;
     let tcp = machine.ports.into_iter().filter(|port| !port.is_udp);
     let ports: Vec<(u16, String)> = tcp.map(|port| (port.port, port.name)).collect();
-    let offer = manifest["metadata"]["annotations"][OFFER].as_str();
+    let offer = manifest.view().annotation(OFFER);
     (!ports.is_empty()).then(|| Service {
         name: machine.name,
         ports,
@@ -191,7 +192,7 @@ pub fn services(manifests: &[Value]) -> Vec<Service> {
         let named = |(number, port): (u16, &Value)| {
             (number, port["name"].as_str().unwrap_or_default().to_owned())
         };
-        let offer = manifest["metadata"]["annotations"][OFFER].as_str();
+        let offer = manifest.view().annotation(OFFER);
         let is_headless = manifest["spec"]["clusterIP"] == "None";
         let names_pods = |other: &Value| is_headless && other["spec"]["serviceName"] == name;
         let direct = |(port, entry)| (port, target_port(entry, &ports).unwrap_or(port));

@@ -1,5 +1,6 @@
 //! Plain objects on their way to a site, and the marks by which the site knows them.
 
+use krake_model::Viewed as _;
 use krake_model::keys::{ASSIGNED, FINALIZER, GENERATION, OBJECT, PLACED, REFUSED, SITE};
 use krake_model::legacy::{self, BLAME, Marker};
 use serde_json::{Value, json};
@@ -20,10 +21,9 @@ const OF_KUBERNETES: [&str; 4] = [
 
 /// The UID and the generation of the plain object behind a manifest, or behind an object at a site.
 pub fn origin(manifest: &Value) -> Option<(&str, i64)> {
-    let annotations = &manifest["metadata"]["annotations"];
-    let generation = annotations[GENERATION].as_str();
+    let generation = manifest.view().annotation(GENERATION);
     let generation = generation.and_then(|text| text.parse().ok());
-    Some((annotations[OBJECT].as_str()?, generation.unwrap_or(0)))
+    Some((manifest.view().annotation(OBJECT)?, generation.unwrap_or(0)))
 }
 
 /// Whether this is the manifest of a plain object.
@@ -33,7 +33,7 @@ pub fn is_shipped(manifest: &Value) -> bool {
 
 /// Whether the sites of a plain object have refused it.
 pub fn is_refused(manifest: &Value) -> bool {
-    manifest["metadata"]["annotations"][REFUSED].is_string()
+    manifest.view().has(REFUSED)
 }
 
 /// Whether this is a Role or a RoleBinding. These are stored with the rights of users, and never
@@ -50,7 +50,7 @@ pub fn is_own_finalizer(finalizer: &Value) -> bool {
 
 /// Whether a claim has a user's finalizer. Its volume then stays, also after a deletion.
 pub fn is_protected(object: &Value) -> bool {
-    let finalizers = list(&object["metadata"], "finalizers");
+    let finalizers = object.view().finalizers();
     object["kind"] == crate::data::CLAIM && !finalizers.iter().all(is_own_finalizer)
 }
 
@@ -83,7 +83,7 @@ pub fn has_ended_as(kind: &str, object: &Value) -> bool {
 
 /// The content of a plain object's annotation [`ASSIGNED`].
 pub fn assigned(object: &Value) -> Value {
-    let noted = object["metadata"]["annotations"][ASSIGNED].as_str();
+    let noted = object.view().annotation(ASSIGNED);
     let noted = noted.and_then(|text| serde_json::from_str(text).ok());
     Value::Object(noted.unwrap_or_default())
 }

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use krake_model::Viewed as _;
 use krake_model::keys::SOURCE;
 use krake_model::several::{Bundle, Override, Variant};
 use serde_json::{Value, json};
@@ -34,7 +35,7 @@ pub fn is_divisible(manifest: &Value) -> bool {
 
 /// The digest that a manifest has in its application, before [`render`].
 pub fn source_digest(manifest: &Value) -> String {
-    let noted = manifest["metadata"]["annotations"][SOURCE].as_str();
+    let noted = manifest.view().annotation(SOURCE);
     noted.map_or_else(|| digest(manifest), str::to_owned)
 }
 

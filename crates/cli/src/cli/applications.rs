@@ -1,18 +1,12 @@
 //! Lists applications across namespaces, as far as the user may.
 
 use krake_access::roles::FIELDS_OF_SITE;
-use krake_model::AppKey;
+use krake_model::Viewed as _;
 use krake_model::plain::WITH_JOBS;
 use serde_json::Value;
 
 use super::session::Session;
 use crate::client::{ClientError, Request, Resource, encode, with_query};
-
-/// The namespace and the name of an application.
-pub fn key_of(app: &Value) -> AppKey {
-    let text = |name: &str| app["metadata"][name].as_str().unwrap_or_default();
-    AppKey::new(text("namespace"), text("name"))
-}
 
 /// A collection as the answering node knows it, which needs no majority.
 pub async fn local(session: &Session, path: &str) -> Result<Vec<Value>, ClientError> {
@@ -49,7 +43,7 @@ pub async fn at_sites(
                 Err(error) if error.is_forbidden() && index > 0 => continue,
                 there => there?,
             };
-            apps.extend(there.into_iter().map(|app| (key_of(&app), app)));
+            apps.extend(there.into_iter().map(|app| (app.app_view().key(), app)));
         }
     }
     Ok(apps.into_values().collect())

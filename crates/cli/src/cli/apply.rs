@@ -1,6 +1,7 @@
 //! `apply`, and the reading of manifests that other commands share.
 
 use futures::{StreamExt, TryStreamExt};
+use krake_model::Viewed as _;
 use krake_workload::machines::{MACHINE, STACK};
 use serde_json::{Value, json};
 
@@ -160,8 +161,7 @@ const fn word(outcome: ApplyOutcome) -> &'static str {
 
 /// Fails if the object is being deleted: an applied change would be deleted with it.
 fn stays(resource: &Resource, document: &Document, applied: Applied) -> Result<Applied, Failure> {
-    let deleted = applied.object.pointer("/metadata/deletionTimestamp");
-    if deleted.is_none() || resource.kind == "Site" {
+    if !applied.object.view().is_deleted() || resource.kind == "Site" {
         return Ok(applied);
     }
     let title = resource.title(document.name());
@@ -285,8 +285,7 @@ async fn apply(session: &Session, arguments: &ApplyArgs, documents: Vec<Document
 }
 
 fn uid(object: &Value) -> Option<String> {
-    let uid = object.pointer("/metadata/uid")?.as_str()?;
-    Some(uid.to_owned())
+    object.view().try_uid().map(str::to_owned)
 }
 
 /// Adds to a failure which objects were applied and which were not.

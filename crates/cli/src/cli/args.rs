@@ -331,17 +331,9 @@ pub enum Goal {
 /// Arguments of `status`.
 #[derive(Debug, Args)]
 pub struct StatusArgs {
-    /// Output format
-    #[arg(
-        short,
-        long,
-        default_value = "table",
-        env = "KRAKE_OUTPUT",
-        hide_env_values = true,
-        value_name = "table|json|yaml",
-        value_parser = nameless
-    )]
-    pub output: Format,
+    /// The output format.
+    #[command(flatten)]
+    pub output: TableOutput,
     /// Wait until there are no problems
     #[arg(long)]
     pub wait: bool,
@@ -364,6 +356,14 @@ pub struct TableOutput {
         value_parser = nameless
     )]
     pub output: Format,
+}
+
+impl std::ops::Deref for TableOutput {
+    type Target = Format;
+
+    fn deref(&self) -> &Format {
+        &self.output
+    }
 }
 
 /// `consensus …`
@@ -395,17 +395,9 @@ pub struct PlanArgs {
     /// Exit with 10 if applying the manifests would change or move an application; needs `edit`
     #[arg(long)]
     pub exit_code: bool,
-    /// Output format
-    #[arg(
-        short,
-        long,
-        default_value = "table",
-        env = "KRAKE_OUTPUT",
-        hide_env_values = true,
-        value_name = "table|json|yaml",
-        value_parser = nameless
-    )]
-    pub output: Format,
+    /// The output format.
+    #[command(flatten)]
+    pub output: TableOutput,
 }
 
 /// Arguments of `apply`.
@@ -465,17 +457,9 @@ pub struct WhyArgs {
     /// With --consistency session: the metadata.resourceVersion that the answer must include
     #[arg(long, value_name = "REVISION", requires = "consistency")]
     pub resource_version: Option<String>,
-    /// Output format
-    #[arg(
-        short,
-        long,
-        default_value = "table",
-        env = "KRAKE_OUTPUT",
-        hide_env_values = true,
-        value_name = "table|json|yaml",
-        value_parser = nameless
-    )]
-    pub output: Format,
+    /// The output format.
+    #[command(flatten)]
+    pub output: TableOutput,
 }
 
 /// How recent an explanation must be.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
+use krake_model::Viewed as _;
 use serde_json::{Value, json};
 
 use super::args::Reserved;
@@ -329,7 +330,7 @@ async fn apply(
     };
     let applied = session.client.apply_object(resource, object, options);
     let applied = applied.await?;
-    let name = object["metadata"]["name"].as_str().unwrap_or_default();
+    let name = object.view().name();
     match output {
         Format::Table | Format::Wide => {
             let title = resource.title(name);

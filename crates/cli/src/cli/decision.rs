@@ -462,7 +462,7 @@ pub async fn why(session: &Session, arguments: &WhyArgs) -> Outcome {
     }
     let answer = answer.map_err(|error| missing(&app, error))?;
     let text = if arguments.output.is_table() {
-        let with_details = arguments.details || arguments.output == Format::Wide;
+        let with_details = arguments.details || *arguments.output == Format::Wide;
         let all: serde_json::Value = answer.json()?;
         let explain = |app: &AppKey| {
             Ok::<_, ClientError>(why_text(app, &answer.json()?, now(), with_details))
@@ -484,7 +484,7 @@ pub async fn why(session: &Session, arguments: &WhyArgs) -> Outcome {
         arguments.output.print(&answer.json()?)
     };
     session.ui.out(&text)?;
-    if session.ui.terminal && arguments.output == Format::Table && !arguments.details {
+    if session.ui.terminal && *arguments.output == Format::Table && !arguments.details {
         let dimmed = anstyle::Style::new().dimmed();
         (session.ui).note_in(dimmed, "--details shows the numbers of all sites");
     }

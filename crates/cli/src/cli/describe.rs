@@ -7,6 +7,7 @@ use std::time::Duration;
 use krake_answers::health::{self, View};
 use krake_answers::traffic::Traffic;
 use krake_answers::transfers::facts;
+use krake_model::Viewed as _;
 use krake_model::plain::APP;
 use serde_json::{Map, Value};
 
@@ -71,7 +72,7 @@ fn titles(items: &[Value]) -> Option<Vec<String>> {
         .iter()
         .map(|item| {
             let kind = item.get("kind")?.as_str()?;
-            let name = item.pointer("/metadata/name")?.as_str()?;
+            let name = item.view().try_name()?;
             Some(format!("{kind}/{name}").replace('\n', "\\n"))
         })
         .collect()
@@ -286,10 +287,8 @@ async fn events(
     object: &Value,
     consistency: Consistency,
 ) -> Outcome<Vec<Value>> {
-    let name = object.pointer("/metadata/name").and_then(Value::as_str);
-    let namespace = object
-        .pointer("/metadata/namespace")
-        .and_then(Value::as_str);
+    let name = object.view().try_name();
+    let namespace = object.view().try_namespace();
     let selector = format!(
         "involvedObject.name={},involvedObject.kind={}",
         name.unwrap_or_default(),
@@ -309,8 +308,8 @@ async fn traffic(session: &Session, object: &Value, consistency: Consistency) ->
     if object["kind"] != "Application" || object["apiVersion"] != "krake.dev/v1" {
         return None;
     }
-    let namespace = encode(object["metadata"]["namespace"].as_str()?);
-    let name = encode(object["metadata"]["name"].as_str()?);
+    let namespace = encode(object.view().try_namespace()?);
+    let name = encode(object.view().try_name()?);
     let path = consistency.of(format!("/v1/traffic/{namespace}/{name}"));
     let answer = tokio::time::timeout(TRAFFIC_TIME, session.client.get(&path)).await;
     serde_json::from_value(answer.ok()?.ok()?).ok()

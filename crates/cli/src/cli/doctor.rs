@@ -9,10 +9,11 @@ use krake_answers::doctor::{
 };
 use krake_answers::health::{self, View};
 use krake_answers::transfers::facts;
+use krake_model::Viewed as _;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::applications::{around, key_of, local};
+use super::applications::{around, local};
 use super::args::TableOutput;
 use super::decision::{now, short_duration};
 use super::exit::Exit;
@@ -49,7 +50,10 @@ pub async fn run(session: &Session, arguments: &TableOutput) -> Outcome {
     warnings.extend(apps.iter().filter_map(of_mover).take(APPLICATIONS_MAX));
 
     notes.extend(apps.iter().flat_map(on_transfers).take(APPLICATIONS_MAX));
-    let residents = Vec::from_iter(apps.iter().map(|app| (key_of(app), Resident::of(app))));
+    let residents = Vec::from_iter(
+        apps.iter()
+            .map(|app| (app.app_view().key(), Resident::of(app))),
+    );
     let residents = Vec::from_iter(residents.iter().map(|(key, one)| (key, one)));
     let findings = diagnose(&status, findings, &residents);
     let is_news = |one: &Finding| {
@@ -92,7 +96,7 @@ async fn checks(session: &Session) -> Outcome<Checks> {
 /// The applications. A user who may not list all gets those at its sites and in its namespaces.
 pub async fn applications(session: &Session, sites: &[Value]) -> Outcome<Vec<Value>> {
     let drained = sites.iter().filter(|site| site["spec"]["draining"] == true);
-    let names = drained.filter_map(|site| site["metadata"]["name"].as_str());
+    let names = drained.filter_map(|site| site.view().try_name());
     let apps = match around(session, &names.collect::<Vec<_>>()).await {
         Err(error) if error.is_forbidden() => {
             let (identity, mut apps) = (Identity::of(&session.client).await?, Vec::new());
@@ -106,8 +110,8 @@ pub async fn applications(session: &Session, sites: &[Value]) -> Outcome<Vec<Val
                 apps.extend(unless_refused(local(session, &own).await)?);
             }
             apps.extend(unless_refused(around(session, &identity.sites()).await)?);
-            apps.sort_by_cached_key(key_of);
-            apps.dedup_by_key(|app| key_of(app));
+            apps.sort_by_cached_key(|app| app.app_view().key());
+            apps.dedup_by_key(|app| app.app_view().key());
             Ok(apps)
         }
         all => all,
@@ -118,7 +122,7 @@ pub async fn applications(session: &Session, sites: &[Value]) -> Outcome<Vec<Val
 /// Notes about an application's standby and its move with data, also if they are well.
 fn on_transfers(app: &Value) -> impl Iterator<Item = String> {
     let facts = facts(app, now()).into_iter();
-    facts.map(|(heading, fact)| format!("{heading} of {}: {fact}", key_of(app)))
+    facts.map(|(heading, fact)| format!("{heading} of {}: {fact}", app.app_view().key()))
 }
 
 fn unless_refused(objects: Result<Vec<Value>, ClientError>) -> Outcome<Vec<Value>> {

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use krake_access::roles::FIELDS_OF_SITE;
+use krake_model::Viewed as _;
 use krake_model::cause::Cause;
 use krake_model::legacy;
 use serde_json::{Value, json};
 
-use super::applications::key_of;
 use super::args::GetArgs;
 use super::exit::Exit;
 use super::format::Format;
@@ -176,7 +176,7 @@ async fn list(
     }
     let (mut all, mut seen) = (all.ok_or(refusal)?, std::collections::BTreeSet::new());
     all.items
-        .retain(|item| seen.insert(key_of(item.get("object").unwrap_or(item))));
+        .retain(|item| seen.insert(item.get("object").unwrap_or(item).app_view().key()));
     Ok(all)
 }
 

@@ -5,6 +5,7 @@ mod drain;
 use std::io::Write;
 
 use clap::CommandFactory;
+use krake_model::Viewed as _;
 use serde_json::{Map, Value, json};
 
 use super::args::{Cli, ConfigCommand, Global, Goal, InitArgs, SiteCommand, TokenCommand};
@@ -58,7 +59,7 @@ pub async fn site(session: &Session, command: &SiteCommand) -> Outcome {
     for name in sites {
         let path = resource.object("", name);
         let site = session.client.get(&path).await?;
-        let is_leaving = site.pointer("/metadata/deletionTimestamp").is_some();
+        let is_leaving = site.view().is_deleted();
         let is_kept = is_leaving && matches!(command, SiteCommand::Uncordon { .. });
         if is_kept {
             session.client.call_off_leaving(name).await?;

@@ -5,11 +5,12 @@ mod data;
 use std::time::Duration;
 
 use clap::Args;
-use krake_model::DecisionRecord;
 use krake_model::application::{Pin, PinVolumes};
 use krake_model::command::Action;
 use krake_model::keys::CONFIRMED_CAPTURE;
+use krake_model::{DecisionRecord, Viewed as _};
 use krake_workload::data::Claims;
+use krake_workload::jobs::JobKind;
 use krake_workload::jobs::is_not_repeated;
 use krake_workload::{digest, list};
 use serde_json::{Value, json};
@@ -79,12 +80,9 @@ fn obstacles<'a>(decision: &'a DecisionRecord, site: &str) -> Vec<&'a str> {
 
 /// The warning for an application whose machines with data leave a silent site for `to`.
 fn twice(app: &Value, to: &str) -> Option<String> {
-    let manifests = app["spec"]["source"]["manifests"].as_array()?;
-    let machine = Claims::of(manifests).machines.pop_first()?;
-    let copies = app["status"]["copies"].as_array()?.iter();
-    let silent = copies.filter(|copy| copy["state"] == "Unknown");
-    let mut sites = silent.filter_map(|copy| copy["site"].as_str());
-    let left = sites.find(|site| *site != to)?;
+    let machine = Claims::of(app.manifests()).machines.pop_first()?;
+    let silent = app.app_view().copies().filter(|copy| copy.is_silent());
+    let left = silent.map(|copy| copy.site()).find(|site| *site != to)?;
     Some(format!(
         "warning: if {left} is only cut off, it still runs {machine}. That machine is powered off and kept when the site is reached"
     ))
@@ -99,12 +97,12 @@ fn unready_names(app: &Value, is_meant: impl Fn(&Value) -> bool) -> String {
 
 /// The warning for Jobs that have begun, and that a move to `to` without their data interrupts.
 fn interrupted(app: &Value, to: &str) -> Option<String> {
-    let mut copies = list(&app["status"], "copies").iter();
-    copies.find(|copy| copy["role"] == "active" && copy["site"] != to)?;
+    app.app_view().active().find(|copy| copy.site() != to)?;
     let is_job = |one: &Value| {
         one["name"]
             .as_str()
-            .is_some_and(|it| it.starts_with("Job/"))
+            .and_then(|name| JobKind::Job.name_in(name))
+            .is_some()
     };
     let names = unready_names(app, |one| one["state"] == "Running" && is_job(one));
     (!names.is_empty())
@@ -114,10 +112,9 @@ fn interrupted(app: &Value, to: &str) -> Option<String> {
 /// The warning for Jobs that run only once, and so not on the empty volumes at `to`.
 fn left_out(app: &Value, to: &str) -> Option<String> {
     let status = &app["status"];
-    let mut copies = list(status, "copies").iter();
-    let is_there = copies.any(|copy| copy["role"] == "active" && copy["site"] == to);
+    let is_there = app.app_view().active().any(|copy| copy.site() == to);
     let ended = ["completedJobs", "failedJobs"].map(|key| list(status, key));
-    let jobs = list(&app["spec"]["source"], "manifests").iter();
+    let jobs = app.manifests().iter();
     let jobs = jobs.filter(|one| is_not_repeated(one) && !is_there);
     let jobs = jobs.filter(|one| ended.iter().any(|all| all.contains(&digest(one).into())));
     let names = Vec::from_iter(jobs.map(krake_workload::title));

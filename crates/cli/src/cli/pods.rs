@@ -6,6 +6,7 @@ pub mod logs;
 mod spdy;
 
 use clap::Args;
+use krake_model::Viewed as _;
 use krake_model::command::Action;
 use krake_model::plain::{APP, app_of, app_of_job};
 use serde_json::Value;
@@ -58,14 +59,14 @@ impl Pod {
     }
 
     fn name(&self) -> &str {
-        self.text("/metadata/name")
+        self.0.view().name()
     }
 
     /// The path of a part of the pod, such as `log`.
     fn path(&self, part: &str) -> String {
         format!(
             "{}/{part}",
-            pods().object(self.text("/metadata/namespace"), self.name())
+            pods().object(self.0.view().namespace(), self.name())
         )
     }
 
@@ -79,12 +80,8 @@ impl Pod {
     /// Lower is better: pods that run, stay and are ready come first. One without an owner may have
     /// no shell.
     fn rank(&self) -> [bool; 4] {
-        let mut conditions = self.0["status"]["conditions"]
-            .as_array()
-            .into_iter()
-            .flatten();
-        let is_ready = conditions.any(|one| one["type"] == "Ready" && one["status"] == "True");
-        let is_ending = !self.text("/metadata/deletionTimestamp").is_empty();
+        let is_ready = self.0.view().holds("Ready");
+        let is_ending = self.0.view().is_deleted();
         [
             self.text("/status/phase") != "Running",
             is_ending,

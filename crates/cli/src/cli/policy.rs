@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use http::Method;
+use krake_model::AppView;
+use krake_model::Viewed as _;
 use krake_model::decision::{DecisionRecord, Verdict};
 use krake_model::plain::APP;
 use krake_model::stakes::{Costs, DisplacedJob};
@@ -54,13 +56,22 @@ pub struct Common {
     output: Format,
 }
 
+/// What a change means for a site of the application.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Effect {
+    Starts,
+    Moves,
+    Stays,
+    Warning,
+}
+
 /// What a command has done.
 struct Written {
     /// The Application afterwards.
     app: Value,
     is_changed: bool,
     /// What the change does to its placement.
-    effects: Vec<String>,
+    effects: Vec<(Effect, String)>,
     /// What has to be waited for until it has taken effect.
     goal: Goal,
     /// The running Jobs whose site the new policy excludes.
@@ -99,7 +110,7 @@ async fn read(session: &Session, target: &Target) -> Outcome<Value> {
 
 /// Waits a moment if workloads have just been installed, so that the plan has them.
 async fn await_manifests(session: &Session, target: &Target) -> Outcome {
-    let is_empty = async || Outcome::Ok(manifests(&read(session, target).await?).is_empty());
+    let is_empty = async || Outcome::Ok(read(session, target).await?.manifests().is_empty());
     if target.name != APP || !is_empty().await? {
         return Ok(());
     }
@@ -136,20 +147,16 @@ fn flags_for(error: &ClientError) -> Vec<&'static str> {
     causes.filter_map(|cause| flag_for(&cause.field)).collect()
 }
 
-fn manifests(app: &Value) -> &[Value] {
-    list(&app["spec"]["source"], "manifests")
-}
-
 /// Whether an Application has pods that a command can wait for.
 fn has_pods(app: &Value) -> bool {
-    krake_workload::needs::needs_of(manifests(app)).is_ok_and(|it| it.resources.pods > 0)
+    krake_workload::needs::needs_of(app.manifests()).is_ok_and(|it| it.resources.pods > 0)
 }
 
 /// The manifest that a user would keep. `krakectl move` sets the pin, and the node the manifests of
 /// plain objects.
 fn manifest(app: &Value) -> Value {
     let mut spec = app["spec"].clone();
-    if spec["source"]["namespace"].is_object() {
+    if AppView::of_spec(&spec).is_composed() {
         spec["source"] = json!({"namespace": {}});
     }
     settings::remove(&mut spec, &["placement", "pin"]);
@@ -200,13 +207,14 @@ fn fits(record: &DecisionRecord) -> bool {
 }
 
 /// What a decision means for the application, or for one of its sites.
-fn effect(record: &DecisionRecord) -> String {
+fn effect(record: &DecisionRecord) -> (Effect, String) {
     match (&record.previous, &record.chosen) {
-        (_, None) => format!("warning: {}", record.reason),
-        (None, Some(to)) => format!("it starts at {to}"),
-        (Some(from), Some(to)) if from != to => format!("it moves from {from} to {to}"),
-        (_, Some(at)) if fits(record) => format!("it stays at {at}"),
-        (_, Some(_)) => format!("warning: {}", record.reason),
+        (None, Some(to)) => (Effect::Starts, format!("it starts at {to}")),
+        (Some(from), Some(to)) if from != to => {
+            (Effect::Moves, format!("it moves from {from} to {to}"))
+        }
+        (_, Some(at)) if fits(record) => (Effect::Stays, format!("it stays at {at}")),
+        _ => (Effect::Warning, format!("warning: {}", record.reason)),
     }
 }
 
@@ -224,14 +232,15 @@ async fn plan(session: &Session, app: &Value) -> Result<Planned, ClientError> {
     })
 }
 
-fn effects(app: &Value, decisions: &[DecisionRecord]) -> Vec<String> {
+fn effects(app: &Value, decisions: &[DecisionRecord]) -> Vec<(Effect, String)> {
     let effects = decisions.iter().filter_map(|one| {
-        if one.previous.is_some() || !manifests(app).is_empty() {
+        if one.previous.is_some() || !app.manifests().is_empty() {
             return Some(effect(one));
         }
         // Only the policy can have excluded the sites, perhaps by a typing error.
         let reason = &one.reason;
-        (!fits(one)).then(|| format!("warning: nothing can start with this policy now: {reason}"))
+        let text = format!("warning: nothing can start with this policy now: {reason}");
+        (!fits(one)).then_some((Effect::Warning, text))
     });
     let mut effects = Vec::from_iter(effects);
     effects.dedup();
@@ -281,7 +290,8 @@ impl Common {
             if is_changed && self.dry_run != DryRun::Client {
                 if planned.is_none() {
                     let plan = plan(session, &app).await.unwrap_or_else(|error| {
-                        unknown = Some(format!("warning: it is not known what moves: {error}"));
+                        let text = format!("warning: it is not known what moves: {error}");
+                        unknown = Some((Effect::Warning, text));
                         Planned::default()
                     });
                     if let Some(first) = plan.decisions.first() {
@@ -313,7 +323,7 @@ impl Common {
             notes.iter().for_each(|note| session.ui.note(note));
             let Planned { decisions, costs } = planned.unwrap_or_default();
             let mut effects = effects(&app, &decisions);
-            effects.extend(unknown.filter(|_| !manifests(&app).is_empty()));
+            effects.extend(unknown.filter(|_| !app.manifests().is_empty()));
             let chosen = decisions.iter().filter(|it| it.chosen.is_some());
             let goal = match chosen.clone().count() {
                 sites if sites > 0 && chosen.clone().all(fits) => Goal::Planned(sites),

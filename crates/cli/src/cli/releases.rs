@@ -1,8 +1,8 @@
 //! Helm releases. Their objects are among the plain objects of their namespace, and have the name of
 //! the release in an annotation.
 
+use krake_model::Viewed as _;
 use krake_model::plain::APP;
-use krake_workload::list;
 use serde_json::Value;
 
 use super::session::Session;
@@ -22,7 +22,7 @@ impl Release {
         };
         get(name).await.err().filter(|error| error.is_not_found())?;
         let app = get(APP).await.ok()?;
-        let all = list(&app["spec"]["source"], "manifests").iter();
+        let all = app.manifests().iter();
         let own = all.filter(|one| one["metadata"]["annotations"][RELEASE_NAME] == name);
         Some(Self(own.cloned().collect())).filter(|release| !release.0.is_empty())
     }
@@ -42,8 +42,8 @@ impl Release {
     pub fn has_pod(&self, pod: &Value) -> bool {
         let (name, labels) = (&pod["metadata"]["name"], &pod["metadata"]["labels"]);
         self.0.iter().any(|one| match one["kind"].as_str() {
-            Some("Pod") => one["metadata"]["name"] == *name,
-            Some("Job") => one["metadata"]["name"] == labels["job-name"],
+            Some("Pod") => one.view().name() == *name,
+            Some("Job") => one.view().name() == labels["job-name"],
             Some("Deployment" | "StatefulSet" | "DaemonSet" | "ReplicaSet") => {
                 let selector = one["spec"]["selector"]["matchLabels"].as_object();
                 selector.is_some_and(|all| all.iter().all(|(key, value)| labels[key] == *value))

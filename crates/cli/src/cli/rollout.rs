@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use clap::{ArgAction, Args, Subcommand};
 use krake_answers::revisions::{Revision, Revisions, Undo};
-use krake_model::AppKey;
 use krake_model::command::Action;
 use krake_model::several::RolloutStatus;
+use krake_model::{AppKey, Viewed as _};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -174,9 +174,9 @@ fn progress(app: &Value) -> String {
 async fn pause(session: &Session, target: &Target, pauses: bool) -> Outcome {
     let (path, title) = (target.path(), target.title());
     let app = session.client.get(&path).await?;
-    let sites = &app["spec"]["placement"]["sites"];
-    let is_paused = app["spec"]["rollout"]["paused"] == true;
-    if (sites.is_null() || *sites == 1) && !is_paused {
+
+    let is_paused = app.app_view().is_paused();
+    if !app.app_view().is_at_several() && !is_paused {
         let text = format!("{title} runs at one site, so its rollouts have no waves");
         let help = format!(
             "set spec.placement.sites to run it at several; {undo} goes back to an earlier revision",
@@ -257,7 +257,7 @@ async fn undo(session: &Session, target: &Target, number: u64, dry_run: bool) ->
             json!(revision.expose)
         ));
     }
-    if before["spec"]["rollout"]["paused"] == true {
+    if before.app_view().is_paused() {
         session.ui.note(&format!(
             "warning: the rollout is paused; {resume} continues it",
             resume = target.key().command(Action::Resume)

@@ -1,11 +1,11 @@
 //! `start`: ends the waiting of an application's Jobs.
 
 use clap::Args;
+use krake_model::Viewed as _;
 use krake_model::command::Action;
 use krake_model::jobs::{JobState, JobStatus};
 use krake_model::keys::{JOB_LABEL, START_NOW};
 use krake_model::plain::APP;
-use serde::Deserialize as _;
 use serde_json::json;
 
 use super::exit::Exit;
@@ -41,7 +41,7 @@ pub async fn run(session: &Session, arguments: &StartArgs) -> Outcome {
     }
     let (title, mut has_started) = (target.title(), false);
     for app in &apps {
-        let name = app["metadata"]["name"].as_str().unwrap_or_default();
+        let name = app.view().name();
         let path = applications.object(&key.namespace, name);
         has_started |= start(session, arguments, (app, &path), &title).await?;
     }
@@ -65,7 +65,7 @@ async fn start(
     (app, path): (&serde_json::Value, &str),
     title: &str,
 ) -> Outcome<bool> {
-    let mut jobs = Vec::<JobStatus>::deserialize(&app["status"]["jobs"]).unwrap_or_default();
+    let mut jobs = app.app_view().jobs().ok().flatten().unwrap_or_default();
     jobs.retain(|job| job.state == JobState::Waiting);
     let is_meant = |job: &&JobStatus| arguments.job.as_ref().is_none_or(|name| *name == job.name);
     let meant = Vec::from_iter(jobs.iter().filter(is_meant));
@@ -73,7 +73,7 @@ async fn start(
         return Ok(false);
     }
     // The Jobs of an earlier request may not have started yet.
-    let earlier = app["metadata"]["annotations"][START_NOW].as_str();
+    let earlier = app.view().annotation(START_NOW);
     let asked = |job: &&JobStatus| is_meant(job) || job.is_named_in(earlier.unwrap_or_default());
     let ids = Vec::from_iter(jobs.iter().filter(asked).map(JobStatus::id));
     let patch = json!({"metadata": {"annotations": {START_NOW: ids.join(",")}}});

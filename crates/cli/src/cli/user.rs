@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use http::Method;
 use krake_access::identity::{UserSpec, UserToken};
 use krake_access::{rbac, roles, token};
-use krake_model::Timestamp;
+use krake_model::{Timestamp, Viewed as _};
 use serde_json::{Value, json};
 
 use super::args::duration;
@@ -316,7 +316,7 @@ async fn delete(session: &Session, name: &str) -> Outcome {
             let subjects = binding["subjects"]
                 .as_array()
                 .map_or(&[][..], Vec::as_slice);
-            let text = |field: &str| binding["metadata"][field].as_str().unwrap_or_default();
+
             if !subjects.iter().any(is_own) {
                 continue;
             }
@@ -325,8 +325,8 @@ async fn delete(session: &Session, name: &str) -> Outcome {
                 client
                     .delete_object(
                         &resource,
-                        text("namespace"),
-                        text("name"),
+                        binding.view().namespace(),
+                        binding.view().name(),
                         Deletion::default(),
                     )
                     .await?;
@@ -334,7 +334,7 @@ async fn delete(session: &Session, name: &str) -> Outcome {
             }
             change(
                 session,
-                &resource.object(text("namespace"), text("name")),
+                &resource.object(binding.view().namespace(), binding.view().name()),
                 |binding| {
                     let subjects = binding["subjects"].as_array_mut();
                     subjects

@@ -4,7 +4,7 @@ use http::Method;
 use krake_access::rbac;
 use krake_answers::decisions::{Plan, Why};
 use krake_answers::status::FederationStatus;
-use krake_model::{AppKey, DecisionRecord, Timestamp};
+use krake_model::{AppKey, DecisionRecord, Timestamp, Viewed as _};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -449,7 +449,7 @@ impl Client {
     ) -> Result<String, ClientError> {
         let path = resource.object(namespace, name);
         let object = self.get(&path).await?;
-        let uid = object.pointer("/metadata/uid").and_then(Value::as_str);
+        let uid = object.view().try_uid();
         let uid = uid.unwrap_or_default().to_owned();
         let mut options =
             json!({"apiVersion": "v1", "kind": "DeleteOptions", "preconditions": {"uid": uid}});

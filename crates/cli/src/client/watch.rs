@@ -147,7 +147,7 @@ fn listing(response: &Response) -> Result<(Listing, Option<String>), ClientError
         revision: revision_text(&raw),
         served_by: response.served_by.clone(),
     };
-    let rest = raw.pointer("/metadata/continue").and_then(Value::as_str);
+    let rest = raw["metadata"]["continue"].as_str();
     let rest = rest
         .filter(|token| !token.is_empty())
         .map(ToOwned::to_owned);

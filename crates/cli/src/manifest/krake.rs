@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
+use krake_model::Viewed as _;
 use krake_model::keys::{PROVIDER, PROVIDER_METRIC};
 use krake_model::metric::{Direction, built_in, default_definitions};
 use krake_spec::definitions::check_metric;
@@ -550,8 +551,8 @@ impl Sources {
 
     /// Adds a metric of the federation if it says where its values came from, and is not known yet.
     pub fn add(&mut self, object: &Value) {
-        let annotation = |name: &str| object["metadata"]["annotations"][name].as_str();
-        let metric = object["metadata"]["name"].as_str();
+        let annotation = |name: &str| object.view().annotation(name);
+        let metric = object.view().try_name();
         let origin = annotation(PROVIDER).zip(annotation(PROVIDER_METRIC));
         if let (Some(metric), Some((provider, query))) = (metric, origin)
             && !self.metrics.iter().any(|known| known.metric == metric)

@@ -24,6 +24,7 @@ pub mod power;
 pub mod queue;
 mod replicas;
 pub mod reports;
+pub mod requests;
 pub mod reservations;
 #[cfg(test)]
 mod testing;

@@ -9,7 +9,7 @@ use krake_model::origin::DataOrigin;
 use krake_model::several::Bundle;
 use krake_model::transfer::Stage;
 use krake_model::volume::KeptReason;
-use krake_model::{AppUid, Epoch, NodeId, Timestamp};
+use krake_model::{AppUid, Epoch, NodeId, Timestamp, Viewed as _};
 use krake_spec::failover_mode;
 use krake_workload::data::{Claims, allows_empty_volumes};
 use krake_workload::history::{History, digest_of};
@@ -374,8 +374,7 @@ fn is_deferred(manifest: &Value, assign: &Assigned, obeyed: Option<&Assignment>)
         let is_unproven = assign.carry_over.data_at.as_ref() == Some(&copied.to);
         assign.back.is_some() || is_unproven && committed.any(|one| one.stage == Stage::Committed)
     });
-    let waits =
-        assign.holds_runs() || is_arriving && manifest["metadata"]["annotations"][HOOK].is_string();
+    let waits = assign.holds_runs() || is_arriving && manifest.view().has(HOOK);
     let uid = |manifest| origin(manifest).map(|(uid, _)| uid);
     let mut present = obeyed.iter().flat_map(|obeyed| &obeyed.manifests);
     waits

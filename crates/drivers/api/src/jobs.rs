@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use krake_model::Timestamp;
 use krake_model::jobs::{JobState, JobStatus};
+use krake_workload::jobs::{JobKind, JobView, Suspension};
 
 /// What a backend does with a Job, or with the runs of a CronJob.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -15,6 +16,18 @@ pub struct JobOrder {
     /// Whether a CronJob creates no runs, because a move waits for the Jobs that run. Its hold stays,
     /// or the node would not know a run that was created just before.
     pub is_paused: bool,
+}
+
+impl JobOrder {
+    /// Whether an apply leaves a Job suspended for the node. `live` is null for a new Job.
+    pub fn suspends(self, live: &serde_json::Value) -> bool {
+        match JobView::live(JobKind::Job, live).suspension() {
+            None => self.hold.is_some() && live.is_null(),
+            Some(Suspension::Site) => self.hold.is_some(),
+            Some(Suspension::User | Suspension::Kueue) => self.hold == Some(Hold::Power),
+            Some(Suspension::Lease) => false,
+        }
+    }
 }
 
 /// Why a Job is held back. No order suspends a Job that runs.

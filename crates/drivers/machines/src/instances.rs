@@ -3,6 +3,7 @@
 use async_trait::async_trait;
 use http_body_util::{BodyExt as _, Full};
 use krake_driver::{Answer, Backend as _, BackendError, Code, Instance, Instances};
+use krake_model::Viewed as _;
 use krake_model::keys::MACHINE_LABEL;
 use serde_json::json;
 
@@ -66,7 +67,7 @@ impl Machines {
             let found = self.cache.look(|units| {
                 let mut instances = units.values().flat_map(|entry| &entry.unit.instances);
                 instances
-                    .find(|one| pod.pod["metadata"]["uid"] == one.id)
+                    .find(|one| pod.pod.view().uid() == one.id)
                     .cloned()
             });
             let instance = found

@@ -5,7 +5,7 @@
 
 use futures::stream::{self, StreamExt};
 use krake_driver::BackendError;
-use krake_workload::list;
+use krake_model::Viewed as _;
 use kube::api::{DeleteParams, ListParams, Preconditions};
 use serde_json::{Value, json};
 use tracing::{info, warn};
@@ -27,7 +27,7 @@ fn may_be_stuck(set: &Value) -> bool {
     let pods = number(set, "/status/replicas");
     set["spec"]["updateStrategy"]["type"] != "OnDelete"
         && set["status"]["updateRevision"].is_string()
-        && number(set, "/status/observedGeneration") >= number(set, "/metadata/generation")
+        && set["status"]["observedGeneration"].as_i64() >= set.view().generation()
         && number(set, "/status/updatedReplicas") < pods
         && number(set, "/status/readyReplicas") < pods
 }
@@ -37,20 +37,14 @@ fn abandoned<'a>(set: &Value, pods: &'a [Value]) -> Vec<&'a Value> {
     if !may_be_stuck(set) {
         return Vec::new();
     }
-    let is_own = |pod: &&Value| {
-        let mut owners = list(&pod["metadata"], "ownerReferences").iter();
-        owners.any(|owner| owner["uid"] == set["metadata"]["uid"])
-    };
-    let is_going = |pod: &Value| !pod["metadata"]["deletionTimestamp"].is_null();
-    let is_ready = |pod: &Value| {
-        let mut conditions = list(&pod["status"], "conditions").iter();
-        conditions.any(|one| one["type"] == "Ready" && one["status"] == "True")
-    };
+    let is_own = |pod: &&Value| pod.view().is_owned_by(set);
+    let is_going = |pod: &Value| pod.view().is_deleted();
+    let is_ready = |pod: &Value| pod.view().holds("Ready");
     let has = |pod: &Value, revision: &str| {
         pod["metadata"]["labels"][REVISION_LABEL] == set["status"][revision]
     };
     let ordinal = |pod: &Value| {
-        let name = pod["metadata"]["name"].as_str()?;
+        let name = pod.view().try_name()?;
         name.rsplit('-').next()?.parse::<u64>().ok()
     };
     let first = number(set, "/spec/ordinals/start")

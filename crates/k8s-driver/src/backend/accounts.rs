@@ -9,8 +9,8 @@ use kube::api::{ListParams, ObjectMeta};
 use tracing::debug;
 
 use super::Inner;
-use super::ended::job_named;
 use super::instances::labelled;
+use super::jobs::job_named;
 use crate::cluster::call;
 use crate::ledger::Ledger;
 use crate::meter::{Account, KEPT_MS, now};
@@ -68,7 +68,7 @@ impl Inner {
 
     fn owners_in(&self, places: &BTreeSet<&str>) -> Owners {
         let mut owners = Owners::default();
-        for (uid, (app, place)) in self.ended_apps(None) {
+        for (uid, (app, place)) in self.jobs.ended_apps(None) {
             owners.apps.entry(place).or_default().insert(uid, app);
         }
         self.each_ledger(|ledger| {

@@ -9,6 +9,7 @@ use async_trait::async_trait;
 use futures::future::{BoxFuture, FutureExt as _};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use krake_driver::{Adoption, BackendError, Code, Contents, Release, Workload, admit_namespace};
+use krake_model::Viewed as _;
 use krake_model::keys::{ADOPTED, LEDGER_LABEL, NAMESPACE_LABEL, UID_LABEL};
 use krake_workload::digest;
 use krake_workload::shipped::origin;
@@ -312,7 +313,7 @@ impl Adoption for KubernetesBackend {
         let run = |object: &Value| {
             let ends = object["kind"] == "Job"
                 || object["kind"] == "Pod" && object["spec"]["restartPolicy"] != "Always";
-            let uid = object["metadata"]["uid"].as_str();
+            let uid = object.view().try_uid();
             uid.filter(|_| ends).map(str::to_owned)
         };
         let releases = objects.iter().filter_map(helm_release_of);

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use krake_driver::{BackendError, Code, Workload};
+use krake_model::Viewed as _;
 use krake_workload::data::{CLAIM, is_numbered, templates_of};
 use krake_workload::pods::spec_in;
 use krake_workload::{list, title};
@@ -33,7 +34,7 @@ const OLD_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 
 /// The specs of the claims that an object creates, each with its name or the beginning of it.
 pub(super) fn claims_of(manifest: &Value) -> Vec<(String, &Value)> {
-    let name = manifest["metadata"]["name"].as_str().unwrap_or_default();
+    let name = manifest.view().name();
     let templates = list(&manifest["spec"], "volumeClaimTemplates")
         .iter()
         .map(|one| &one["spec"]);

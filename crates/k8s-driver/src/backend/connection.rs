@@ -116,8 +116,7 @@ impl Inner {
             mirroring: tokio::sync::Mutex::default(),
             diversions: parking_lot::Mutex::default(),
             moving: parking_lot::Mutex::default(),
-            sharing: tokio::sync::RwLock::default(),
-            ended: parking_lot::Mutex::default(),
+            jobs: super::jobs::Jobs::default(),
             departed: parking_lot::Mutex::default(),
             answered: parking_lot::Mutex::default(),
             rewired: Arc::default(),
@@ -133,7 +132,7 @@ impl Inner {
         let next = Self::connect(&self.config, self.context.clone(), self.changes.clone()).await?;
         next.moving.lock().policy = self.moving.lock().policy.clone();
         *next.answered.lock() = self.answers();
-        next.ended.lock().keeps = self.ended.lock().keeps.clone();
+        *next.jobs.keeps.lock() = self.jobs.keeps.lock().clone();
         next.goes_on().await?;
         Ok(next)
     }

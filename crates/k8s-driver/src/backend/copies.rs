@@ -166,8 +166,13 @@ impl Copies for KubernetesBackend {
         let inner = &self.inner();
         inner.load().await?;
         inner.look_for_refusals(uid).await;
-        inner.look_at_runs(uid).await;
-        inner.look_at_waiting_runs(uid).await;
+        let due =
+            (inner.known.lock().get(&uid)).map(|known| inner.jobs.due(&inner.cache, &known.ledger));
+        if let Some(due) = due {
+            let trouble =
+                |job: &_, place: &_| Some(inner.capacity.get()?.trouble(job, place)?.message);
+            inner.jobs.read_runs(&inner.cluster, due, trouble).await;
+        }
         inner.look_at_sidecars(uid).await;
         let of_operators = inner.data_of_operators(uid).await?;
         let (observed, finished) = {
@@ -265,7 +270,7 @@ impl Copies for KubernetesBackend {
     }
 
     fn keep_ended_jobs(&self, keeps: krake_driver::KeepsJob) {
-        self.inner().ended.lock().keeps = Some(keeps);
+        *self.inner().jobs.keeps.lock() = Some(keeps);
     }
 
     async fn collect_garbage(&self) -> Result<(), BackendError> {
@@ -273,7 +278,11 @@ impl Copies for KubernetesBackend {
         inner.load().await?;
         inner.probed.lock().forget_old();
         inner.delete_abandoned_pods().await;
-        inner.remove_ended().await;
+        inner.jobs.retain(&inner.known.lock());
+        if inner.jobs.keeps.lock().is_some() {
+            inner.watch(&super::jobs::job_named("")).await;
+            inner.jobs.remove_ended(&inner.cluster).await;
+        }
         inner.look_at_snapshot_class().await;
         let spared = inner.look_at_directories().await;
         inner.remove_empty_namespaces().await.and(spared)

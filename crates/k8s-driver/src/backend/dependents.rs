@@ -4,12 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use krake_driver::{Alteration, BackendError, Code, Dependent, DependentKind, is_shown_as_claim};
+use krake_model::Viewed as _;
 use kube::ResourceExt as _;
 use kube::api::{Api, DeleteParams, DynamicObject, ListParams, Patch, PatchParams, Preconditions};
 use serde_json::{Value, json};
 
 use super::Inner;
-use super::fingerprint::uid;
 use super::instances::labelled;
 use crate::cluster::{call, status_code, write};
 use crate::ledger::Ledger;
@@ -48,7 +48,10 @@ impl Inner {
         let mut ledgers = self.ledgers_in(namespace).await?;
         ledgers.retain(|ledger| {
             let mut objects = ledger.objects.iter();
-            objects.any(|one| one.kind == "CronJob" || krake_workload::is_custom(&one.api_version))
+            objects.any(|one| {
+                one.has_kind(krake_workload::jobs::JobKind::CronJob)
+                    || krake_workload::is_custom(&one.api_version)
+            })
         });
         let places: BTreeSet<&String> = ledgers.iter().map(|one| &one.namespace).collect();
         let mut found = Vec::new();
@@ -94,13 +97,13 @@ impl Inner {
         alteration: &Alteration,
         dry_run: bool,
     ) -> Result<Option<Value>, BackendError> {
-        let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default();
         let (api, name) = (
-            self.api_for_dependents(kind, text("namespace")).await?,
-            text("name"),
+            self.api_for_dependents(kind, object.view().namespace())
+                .await?,
+            object.view().name(),
         );
         let deletes = matches!(alteration, Alteration::Delete { .. });
-        let place = text("namespace");
+        let place = object.view().namespace();
         if deletes && kind == DependentKind::Claim && self.adoption_of(place).await?.is_some() {
             let message = format!(
                 "the claims of an adopted namespace are always kept: ask the site's operator to run `kubectl delete pvc {name} -n {place}` in the cluster"
@@ -108,7 +111,7 @@ impl Inner {
             return Err(BackendError::new(Code::Forbidden, message));
         }
         if deletes && kind == DependentKind::Claim && !dry_run {
-            self.spare_directory(Some(text("uid"))).await?;
+            self.spare_directory(Some(object.view().uid())).await?;
         }
         let request = async {
             match alteration {
@@ -117,7 +120,7 @@ impl Inner {
                         dry_run,
                         grace_period_seconds: *grace_seconds,
                         preconditions: Some(Preconditions {
-                            uid: Some(text("uid").to_owned()),
+                            uid: Some(object.view().uid().to_owned()),
                             resource_version: None,
                         }),
                         ..DeleteParams::background()
@@ -127,7 +130,7 @@ impl Inner {
                 }
                 Alteration::Grow(size) => {
                     // A UID cannot be changed, so the cluster refuses this for another claim.
-                    let patch = json!({"metadata": {"uid": text("uid")},
+                    let patch = json!({"metadata": {"uid": object.view().uid()},
                         "spec": {"resources": {"requests": {"storage": size}}}});
                     let params = PatchParams {
                         dry_run,
@@ -158,7 +161,7 @@ impl Inner {
             let object = own.find(|one| one.kind == kind && one.name == name);
             let found = object.and_then(|one| self.cache.get(ledger.uid, one, &ledger.namespace));
             if let Some(found) = found {
-                events.extend(self.failure_event(ledger.uid, &found));
+                events.extend(self.jobs.failure_event(ledger.uid, &found));
                 objects.push(Value::clone(&found));
             }
         }
@@ -170,11 +173,11 @@ impl Inner {
             Vec::new()
         };
         let dependents = dependents.into_iter().map(|one| one.object);
-        objects.extend(dependents.filter(|object| object["metadata"]["name"] == name));
+        objects.extend(dependents.filter(|object| object.view().name() == name));
         for object in objects {
-            let api = self.core("Event", object["metadata"]["namespace"].as_str());
-            let params =
-                ListParams::default().fields(&format!("involvedObject.uid={}", uid(&object)));
+            let api = self.core("Event", object.view().try_namespace());
+            let params = ListParams::default()
+                .fields(&format!("involvedObject.uid={}", object.view().uid()));
             let found = call("reading events", api.await?.list(&params)).await?;
             events.extend(found.iter().map(|event| json!(event)));
         }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use krake_driver::{BackendError, Code};
+use krake_model::Viewed as _;
 use kube::ResourceExt as _;
 use kube::api::ListParams;
 use serde_json::{Value, json};
@@ -15,7 +16,7 @@ use super::release::merge;
 use super::roles::NAMED_MAX;
 use crate::cluster::call;
 use crate::directories::{Directories, is_going, is_named_after};
-use crate::movers::{MANUAL, busy, name_of, refused};
+use crate::movers::{MANUAL, busy, refused};
 
 const VOLUME: &str = "PersistentVolume";
 /// How often the driver lists the volumes without a deletion or a transfer.
@@ -39,10 +40,10 @@ impl Inner {
 
     async fn correct_policy(&self, all: &Directories, volume: &Value) -> Result<(), BackendError> {
         if let Some(patch) = all.correction(volume) {
-            let (name, policy) = (name_of(volume), &patch["spec"]);
+            let (name, policy) = (volume.view().name(), &patch["spec"]);
             let patched = merge(&self.core(VOLUME, None).await?, name, &patch).await;
             patched.map_err(|mut error| {
-                if let Some(other) = all.sharing(volume).map(name_of) {
+                if let Some(other) = all.sharing(volume).map(|it| it.view().name()) {
                     error.message = format!(
                         "volume `{name}` has the directory of volume `{other}`, and its deletion would remove that: {}; see {MANUAL}",
                         error.message
@@ -104,8 +105,8 @@ impl Inner {
     ) -> Result<Vec<String>, BackendError> {
         let (all, mut checked) = (self.directories().await?, Vec::new());
         for claim in claims {
-            let uid = claim["metadata"]["uid"].as_str().unwrap_or_default();
-            let (name, volume) = (name_of(claim), all.of_claim(uid));
+            let uid = claim.view().uid();
+            let (name, volume) = (claim.view().name(), all.of_claim(uid));
             let Some((volume, other)) = volume.and_then(|one| Some((one, all.sharing(one)?)))
             else {
                 checked.extend(volume.map(|_| uid.to_owned()));
@@ -113,7 +114,7 @@ impl Inner {
             };
             let why = format!(
                 "the storage has given claim `{name}` the directory of volume `{}`",
-                name_of(other)
+                other.view().name()
             );
             if is_going(other) {
                 return Err(busy(format!("{why}, which is still being deleted")));
@@ -134,7 +135,7 @@ impl Inner {
         }
         let all = self.directories().await.unwrap_or_default();
         let findings = kept.iter().filter_map(|(claim, kept)| {
-            let other = name_of(all.sharing(all.of_claim(&claim.uid()?)?)?);
+            let other = all.sharing(all.of_claim(&claim.uid()?)?)?.view().name();
             Some(format!(
                 "the kept volume `{}` of {} is no separate copy: volume `{other}` has the same directory. Its deletion leaves the files; see {MANUAL}",
                 kept.location, kept.keeping.app

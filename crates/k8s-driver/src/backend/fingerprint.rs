@@ -1,5 +1,6 @@
 //! Tells versions of an object apart, so that the driver notices changes by other clients.
 
+use krake_model::Viewed as _;
 use krake_model::keys::ORIGIN_ANNOTATION;
 use krake_workload::{digest, ignored};
 use serde_json::{Map, Value};
@@ -44,31 +45,25 @@ fn content(object: &Value) -> Option<String> {
         let words: Map<String, Value> = words.map(|(k, v)| (k.clone(), v.clone())).collect();
         content.insert(format!("metadata.{part}"), words.into());
     }
-    let name = object["metadata"]["name"].as_str().unwrap_or_default();
+    let name = object.view().name();
     openshift::drop_filled(name, &mut content);
     Some(digest(&Value::Object(content)))
-}
-
-pub(super) fn uid(object: &Value) -> &str {
-    let uid = object.pointer("/metadata/uid").and_then(Value::as_str);
-    uid.unwrap_or_default()
 }
 
 pub(super) fn fingerprint(object: &Value) -> Fingerprint {
     // The generation also rises with an ignored field, and when the platform gives a Route a host.
     let enforced = ignored::without(object);
-    let generation = object
-        .pointer("/metadata/generation")
-        .and_then(Value::as_i64)
+    let generation = object["metadata"]["generation"]
+        .as_i64()
         .filter(|_| enforced.is_none() && !openshift::looks_like_route(object));
     let enforced = enforced.as_ref().unwrap_or(object);
     Fingerprint {
-        uid: uid(object).to_owned(),
+        uid: object.view().uid().to_owned(),
         generation,
         content: generation.map_or_else(|| content(enforced), |_| None),
         version: object
-            .pointer("/metadata/resourceVersion")
-            .and_then(Value::as_str)
+            .view()
+            .try_version()
             .and_then(|text| text.parse().ok())
             .unwrap_or(0),
     }

@@ -59,7 +59,7 @@ impl Inner {
     async fn apps_in(&self, namespace: Option<&str>) -> Result<Apps, BackendError> {
         self.load().await?;
         let (mut apps, mut places) = (Apps::new(), BTreeMap::new());
-        for (uid, (app, place)) in self.ended_apps(namespace) {
+        for (uid, (app, place)) in self.jobs.ended_apps(namespace) {
             let key = (place.clone(), app.namespace.clone());
             if !places.contains_key(&key) {
                 places.insert(key.clone(), self.is_for(&place, &app).await?);

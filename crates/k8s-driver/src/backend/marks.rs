@@ -1,6 +1,7 @@
 //! Removes from manifests the labels and annotations by which the driver recognises its objects.
 
 use krake_driver::BackendError;
+use krake_model::Viewed as _;
 use krake_model::keys::{
     CAPTURED, DATA_ANNOTATION, EXCLUSIVE_LABEL, FEDERATION_LABEL, KEEPING_ANNOTATION, KEPT_LABEL,
     LEDGER_LABEL, MACHINE_LABEL, MIRROR_LABEL, MOVER_LABEL, NAMESPACE_LABEL, NOWHERE,
@@ -104,7 +105,7 @@ pub(super) async fn unmark(
 ) -> Result<(), BackendError> {
     let mut own = marks_at(manifest, "", OF_OBJECTS);
     // The driver has set this one itself in a hook.
-    if manifest["metadata"]["annotations"]["helm.sh/hook"].is_null() {
+    if !manifest.view().has("helm.sh/hook") {
         own.extend(marks_at(manifest, "", &[RUN_ANNOTATION]));
     }
     remove(manifest, own);

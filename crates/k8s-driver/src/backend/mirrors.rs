@@ -18,9 +18,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use krake_driver::{BackendError, Code};
-use krake_model::AppUid;
 use krake_model::keys::{MIRROR_LABEL, NOWHERE, SELECTOR};
 use krake_model::traffic::{Mirror, MirrorPod, MirrorPort, Mirrors, Wiring, pod_name};
+use krake_model::{AppUid, Viewed as _};
 use krake_workload::digest;
 use krake_workload::services::labels_in;
 use kube::api::{Api, DeleteParams, DynamicObject, ListParams, Patch, PatchParams};
@@ -86,8 +86,9 @@ pub(super) fn is_service(object: &ObjectRef) -> bool {
 /// The selector that the manifest of a Service has.
 pub(super) fn selector_of(service: &Value) -> BTreeMap<String, String> {
     let selector = &service["spec"]["selector"];
-    let own = service["metadata"]["annotations"][SELECTOR]
-        .as_str()
+    let own = service
+        .view()
+        .annotation(SELECTOR)
         .filter(|_| selector.get(NOWHERE).is_some());
     own.map_or_else(
         || labels_in(selector),
@@ -217,7 +218,7 @@ impl Inner {
         {
             object["metadata"]["labels"][key] = value.into();
         }
-        let name = object["metadata"]["name"].as_str().unwrap_or_default();
+        let name = object.view().name();
         let (api, what) = (
             self.api_of(kind, Some(namespace)).await?,
             format!("{} `{name}` in {namespace}", kind.1),

@@ -5,7 +5,7 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
 use krake_driver::{BackendError, Workload};
-use krake_model::{AppKey, AppUid};
+use krake_model::{AppKey, AppUid, Viewed as _};
 use krake_workload::shipped::is_refused;
 use serde_json::Value;
 
@@ -88,7 +88,7 @@ impl Inner {
         let own: Vec<ObjectRef> = own.collect();
         // Names nearly always differ, so they are compared before anything is copied.
         let is_namesake = |manifest: &&Value| {
-            let name = manifest["metadata"]["name"].as_str();
+            let name = manifest.view().try_name();
             own.iter().any(|object| name == Some(&object.name))
         };
         let others = promised.iter().filter(|other| other.uid != workload.uid);

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use krake_driver::{BackendError, Code};
-use krake_model::AppKey;
 use krake_model::keys::{LEDGER_LABEL, NAMESPACE_LABEL, SEAL_LABEL, UID_LABEL};
+use krake_model::{AppKey, Viewed as _};
 use kube::ResourceExt as _;
 use kube::api::{DynamicObject, ListParams, Patch, PatchParams};
-use serde_json::{Value, json};
+use serde_json::json;
 use tracing::{debug, info, warn};
 
 use super::adoption::adopted;
@@ -67,8 +67,7 @@ const KEPT_PAUSE: Duration = Duration::from_secs(300);
 
 /// What keeps a namespace from being removed, as Kubernetes says in its conditions.
 fn why_it_stays(namespace: &DynamicObject) -> String {
-    let conditions = namespace.data.pointer("/status/conditions");
-    let conditions = conditions.and_then(Value::as_array).into_iter().flatten();
+    let conditions = namespace.data.view().conditions().iter();
     let reasons = conditions.filter(|condition| condition["status"] == "True");
     let reasons = reasons.filter_map(|condition| condition["message"].as_str());
     reasons.map(|reason| format!("; {reason}")).collect()
@@ -211,7 +210,7 @@ impl Inner {
             return true;
         }
         let is_there = |known: &super::Known| known.ledger.namespace == namespace;
-        self.has_ended_jobs(namespace) || self.known.lock().values().any(is_there)
+        self.jobs.has_ended(&self.cache, namespace) || self.known.lock().values().any(is_there)
     }
 
     /// Removes namespaces that have been without an application for [`NAMESPACE_GRACE`] and are

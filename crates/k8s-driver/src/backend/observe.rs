@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 
 use krake_driver::{Observed, Phase};
+use krake_model::Viewed as _;
 use krake_model::cause::Cause;
 use krake_workload::data::{CLAIM, is_numbered, mounted_by, templates_of};
 use krake_workload::is_custom;
@@ -14,9 +15,10 @@ use serde_json::Value;
 use tokio::sync::mpsc;
 
 use super::claims::{STATEFUL_SET, may_have_claims};
-use super::fingerprint::{fingerprint, uid};
+use super::fingerprint::fingerprint;
+use super::jobs::waiting;
 use super::machines::missing;
-use super::{Inner, Known, STATUS_TIME, hooks, waiting};
+use super::{Inner, Known, STATUS_TIME, hooks};
 use crate::cache::Noticed;
 use crate::capacity::Changed;
 use crate::ledger::{Ledger, ObjectRef, Progress};
@@ -55,14 +57,14 @@ impl Known {
     pub(super) fn has_changed(&self, object: &ObjectRef, value: &Value) -> bool {
         let applied = self.applied.get(object);
         let is_later = applied.is_some_and(|applied| applied.is_before(&fingerprint(value)));
-        is_later && value.pointer("/metadata/deletionTimestamp").is_none()
+        is_later && !value.view().is_deleted()
     }
 
     /// Handles the removal of an object whose last content was `last`. Another client removed it,
     /// unless it was an earlier object of that name.
     fn take_removal(&mut self, object: &ObjectRef, last: &Value) {
         let applied = self.applied.get(object);
-        let is_it = applied.is_some_and(|applied| applied.uid == uid(last));
+        let is_it = applied.is_some_and(|applied| applied.uid == last.view().uid());
         let has_ended = self.ledger.has_finished(object) || self.ledger.has_failed(object);
         self.drifted |= is_it && !has_ended;
     }
@@ -385,7 +387,7 @@ impl Inner {
         }
         let warnings = [
             self.lacking(&known.ledger),
-            known.failing_runs(),
+            self.jobs.failing_runs(&known.ledger),
             self.why_not_checked(&known.ledger),
             self.why_no_sidecar(&known.ledger),
             self.why_no_priority(&known.ledger),
@@ -497,7 +499,7 @@ impl Inner {
             drifted: known.drifted,
             continues: continues || known.rewirings > 0 || self.has_new_answer(ledger),
             objects: BTreeMap::new(),
-            jobs: self.timed_jobs(known),
+            jobs: self.jobs.timed(&self.cache, &known.ledger),
         }
     }
 }

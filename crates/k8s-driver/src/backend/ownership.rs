@@ -27,12 +27,8 @@ pub(super) fn is_default_account(object: &ObjectRef) -> bool {
 /// Pods and ReplicaSets are not among them: nearly every application creates some, and a site that
 /// denies these kinds means those that no Deployment, StatefulSet or Job looks after.
 fn created_by(object: &ObjectRef) -> Option<ObjectRef> {
-    let is_cron = object.kind == "CronJob" && object.api_version.starts_with("batch/");
-    is_cron.then(|| ObjectRef {
-        api_version: "batch/v1".to_owned(),
-        kind: "Job".to_owned(),
-        name: object.name.clone(),
-    })
+    (object.has_kind(krake_workload::jobs::JobKind::CronJob))
+        .then(|| super::jobs::job_named(&object.name))
 }
 
 pub(super) fn taken(object: &ObjectRef, other: &str) -> BackendError {

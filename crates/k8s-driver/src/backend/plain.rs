@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use futures::future::{BoxFuture, FutureExt, join_all};
 use futures::stream::{self, StreamExt};
 use krake_driver::{BackendError, Code, Workload};
+use krake_model::Viewed as _;
 use krake_model::backoff::Backoff;
 use krake_workload::custom::{group_of, is_optional};
 use krake_workload::data::CLAIM;
@@ -17,13 +18,13 @@ use krake_workload::{digest, title};
 use serde_json::{Value, json};
 
 use super::apply::Begun;
-use super::fingerprint::{Fingerprint, uid};
+use super::fingerprint::Fingerprint;
+use super::jobs::waiting::order_of;
 use super::mirrors::is_service;
 use super::objects::reference;
 use super::ownership::taken;
 use super::plain_kinds::Usable;
 use super::sharing::{is_borrowed, may_share};
-use super::waiting::order_of;
 use super::waves::waves;
 use super::{AT_ONCE, Inner, Known};
 use crate::cluster::call;
@@ -284,7 +285,7 @@ impl Inner {
         let is_paused = |cron: &Value| JobView::live(JobKind::CronJob, cron).is_paused();
         let is_current = before.zip(found.as_ref()).is_some_and(|(known, found)| {
             known.manifests.get(object) == Some(digest)
-                && applied.is_some_and(|applied| applied.uid == uid(found))
+                && applied.is_some_and(|applied| applied.uid == found.view().uid())
                 && !known.has_changed(object, found)
                 && (known.rewirings == 0 || !is_service(object))
                 && (order.width.is_none() || manifest["spec"]["parallelism"].as_u64() <= Some(1))

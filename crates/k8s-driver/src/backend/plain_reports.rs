@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use krake_driver::Observed;
+use krake_model::Viewed as _;
 use krake_model::assignment::ObjectReport;
 use krake_workload::custom::qualified;
 use krake_workload::list;
@@ -91,8 +92,7 @@ fn report_of(kind: &str, found: &Value) -> Option<ObjectReport> {
     Some(ObjectReport {
         uid: uid.to_owned(),
         generation,
-        is_behind: reported.has_observed_generation
-            && seen < found["metadata"]["generation"].as_i64(),
+        is_behind: reported.has_observed_generation && seen < found.view().generation(),
         spec: assigned(kind, reported.assigned, &found["spec"]),
         status,
         refusal: None,

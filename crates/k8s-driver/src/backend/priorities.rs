@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use krake_driver::{BackendError, Code, Workload};
+use krake_model::Viewed as _;
 use krake_model::cause::{Warning, WarningKind};
 use krake_workload::priority::{self, Priority};
 use krake_workload::restricted::is_system_class;
@@ -19,7 +20,6 @@ use super::roles::NAMED_MAX;
 use super::{Inner, MANAGER};
 use crate::cluster::call;
 use crate::ledger::Ledger;
-use crate::movers::name_of;
 
 /// The `apiVersion` and the kind of priority classes.
 pub(super) const CLASS: (&str, &str) = ("scheduling.k8s.io/v1", "PriorityClass");
@@ -56,7 +56,9 @@ impl Scale {
     fn add<'a>(&mut self, classes: impl IntoIterator<Item = &'a Value>) {
         for class in classes {
             let value = class["value"].as_i64().unwrap_or(0);
-            self.classes.entry(name_of(class).into()).or_insert(value);
+            self.classes
+                .entry(class.view().name().into())
+                .or_insert(value);
         }
     }
 
@@ -111,7 +113,7 @@ async fn is_rollout(api: &Api<DynamicObject>, manifest: &Value, live: &Value) ->
         return false;
     }
     // Only the cluster knows the template with its defaults.
-    let (name, params) = (name_of(manifest), PatchParams::apply(MANAGER).force());
+    let (name, params) = (manifest.view().name(), PatchParams::apply(MANAGER).force());
     let (params, patch) = (params.dry_run(), Patch::Apply(manifest));
     let tried = call(name, api.patch(name, &params, &patch)).await;
     tried.is_ok_and(|next| next.data.pointer(TEMPLATE) != live.pointer(TEMPLATE))
@@ -199,7 +201,7 @@ impl Inner {
         if priority::all(manifest).is_empty() {
             return Ok(());
         }
-        let live = json!(call(&title(manifest), api.get_opt(name_of(manifest))).await?);
+        let live = json!(call(&title(manifest), api.get_opt(manifest.view().name())).await?);
         let [present, wanted] = (self.with_priorities(workload, (manifest, &live), place)).await?;
         let may_change = present == wanted || is_rollout(api, &present, &live).await;
         *manifest = if may_change { wanted } else { present };

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use krake_driver::{BackendError, Code, Workload};
+use krake_model::Viewed as _;
 use krake_workload::pods::pods_of;
 use krake_workload::{digest, list, title};
 use kube::api::{DynamicObject, ListParams, Patch, PatchParams, PostParams};
@@ -87,8 +88,7 @@ fn fitting(spec: &Value) -> Value {
 /// Whether a workload brings an object of this kind, with this name if one is given.
 pub(super) fn brings(workload: &Workload, kind: &str, name: Option<&Value>) -> bool {
     let mut components = workload.components.iter();
-    components
-        .any(|one| one["kind"] == kind && name.is_none_or(|name| one["metadata"]["name"] == *name))
+    components.any(|one| one["kind"] == kind && name.is_none_or(|name| one.view().name() == *name))
 }
 
 /// A pod as the controller of `manifest` would create it, without references to what the workload
@@ -119,7 +119,7 @@ fn pod_of(workload: &Workload, manifest: &Value, template: &Value) -> Option<Val
         .collect();
     volumes.extend(own.into_iter().cloned());
     spec.insert("volumes".to_owned(), volumes.into());
-    let name = manifest["metadata"]["name"].as_str()?;
+    let name = manifest.view().try_name()?;
     let mut metadata = json!({"generateName": format!("{name}-")});
     for key in ["labels", "annotations"] {
         if let Some(words) = template["metadata"].get(key) {

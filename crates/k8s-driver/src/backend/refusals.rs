@@ -5,11 +5,10 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use krake_driver::BackendError;
-use krake_model::AppUid;
+use krake_model::{AppUid, Viewed as _};
 use kube::api::{DynamicObject, ListParams};
 use tracing::debug;
 
-use super::fingerprint::uid;
 use super::{Inner, Known, STATUS_TIME};
 use crate::cluster::call;
 use crate::ledger::ObjectRef;
@@ -63,7 +62,7 @@ impl Inner {
             .filter_map(|object| {
                 let found = self.cache.get(ledger.uid, object, &ledger.namespace)?;
                 let lacks = lacks_pods(&object.kind, &found);
-                lacks.then(|| (object.clone(), uid(&found).to_owned()))
+                lacks.then(|| (object.clone(), found.view().uid().to_owned()))
             })
             .collect();
         known

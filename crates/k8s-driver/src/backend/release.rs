@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use futures::future::{BoxFuture, FutureExt as _};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use krake_driver::{BackendError, Code, Release};
-use krake_model::AppUid;
 use krake_model::keys::{ADOPTED, KEPT_LABEL, ORIGIN_ANNOTATION, REUSED_ANNOTATION, is_reserved};
+use krake_model::{AppUid, Viewed as _};
 use krake_workload::data::CLAIM;
 use krake_workload::list;
 use kube::ResourceExt as _;
@@ -24,7 +24,7 @@ use crate::ledger::{Ledger, ObjectRef};
 
 /// The release of which an object is one of Helm's records.
 pub(super) fn helm_release_of(object: &Value) -> Option<&str> {
-    let name = object["metadata"]["labels"]["name"].as_str();
+    let name = object.view().label("name");
     name.filter(|_| object["type"] == "helm.sh/release.v1")
 }
 
@@ -139,7 +139,7 @@ impl Inner {
         let api = self.core("Secret", Some(&namespace.name_any())).await?;
         let mut written = BTreeSet::new();
         for record in records {
-            let name = record["metadata"]["name"].as_str().unwrap_or_default();
+            let name = record.view().name();
             let (params, patch) = (PatchParams::apply(MANAGER).force(), Patch::Apply(record));
             let applied = write(
                 &format!("Secret `{name}`"),

@@ -107,7 +107,7 @@ impl Inner {
         {
             return self.remove_object(uid, object, namespace, true).await;
         }
-        let _turn = self.sharing.read().await;
+        let _turn = self.jobs.sharing.read().await;
         Ok(self.leave_to_others(uid, object, namespace)
             || self.remove_object(uid, object, namespace, true).await?)
     }
@@ -160,10 +160,8 @@ impl Inner {
             || self
                 .app_with(uid)
                 .is_some_and(|app| may_inherit(&app, object, &found));
-        if !ours
-            || self.holds_kept_claim(object, &found).await?
-            || may_keep && self.keep_ended((uid, object), &api, &found).await?
-        {
+        let keep = || (self.jobs).keep_ended((uid, object), &api, &found, self.marks());
+        if !ours || self.holds_kept_claim(object, &found).await? || may_keep && keep().await? {
             return Ok(true);
         }
         let goes = found.metadata.deletion_timestamp.is_some();

@@ -13,10 +13,10 @@ use kube::api::{Api, DynamicObject};
 use serde_json::{Value, json};
 
 use super::Inner;
+use super::jobs::waiting::{obey, order_of};
 use super::machines::keep_built;
 use super::marks::unmark;
 use super::objects::reference;
-use super::waiting::{obey, order_of};
 use crate::cluster::call;
 use crate::leases::number_pods;
 use crate::ledger::ObjectRef;

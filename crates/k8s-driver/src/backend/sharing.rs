@@ -65,7 +65,7 @@ impl Inner {
     ) -> Result<(), BackendError> {
         let object = reference(manifest)?;
         let api = self.api_for(&object, &ledger.namespace).await?;
-        let _turn = self.sharing.write().await;
+        let _turn = self.jobs.sharing.write().await;
         let found = call(&object.to_string(), api.get_opt(&object.name)).await?;
         if let Some(found) = found.filter(|found| may_inherit(&workload.app, &object, found)) {
             let is_watched = labelled(&found.metadata).is_some_and(|uid| {

@@ -19,7 +19,7 @@ use async_trait::async_trait;
 use krake_driver::{BackendError, HeldTransfer, Side, TransferOrder, Transfers, admit_namespace};
 use krake_model::transfer::{Doubt, Stage, Transfer, TransferReport};
 use krake_model::volume::Keeping;
-use krake_model::{AppUid, Timestamp};
+use krake_model::{AppUid, Timestamp, Viewed as _};
 use kube::api::{DeleteParams, ListParams, Preconditions};
 use serde_json::{Value, json};
 
@@ -28,7 +28,7 @@ use super::{Inner, KubernetesBackend};
 use crate::cluster::{call, call_unless};
 use crate::movers::pods::{mover_name, side_of};
 use crate::movers::snapshots::Refreshes;
-use crate::movers::{Note, busy, is_deleted, name_of, refused};
+use crate::movers::{Note, busy, refused};
 
 /// The `apiVersion` and the name of a kind.
 type Kind = (&'static str, &'static str);
@@ -180,7 +180,7 @@ impl Inner {
     async fn discard(&self, kind: Kind, object: &Value) -> Result<(), BackendError> {
         let is_stuck = side_of(object) == Some(Side::Sends)
             && seconds_since(object, "deletionTimestamp") > Some(SENDER_END_SECONDS);
-        if is_deleted(object) && !is_stuck {
+        if object.view().is_deleted() && !is_stuck {
             return Ok(());
         }
         let text = |field: &str| object["metadata"][field].as_str().map(str::to_owned);
@@ -198,7 +198,7 @@ impl Inner {
         };
         let (api, name) = (
             self.api_of(kind, text("namespace").as_deref()).await?,
-            name_of(object),
+            object.view().name(),
         );
         let what = format!("deleting {} `{name}`", kind.1);
         call_unless(404, &what, api.delete(name, &params))

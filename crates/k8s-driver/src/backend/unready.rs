@@ -53,7 +53,7 @@ impl Inner {
         };
         if object.has_kind(JobKind::CronJob) {
             return list(&found["status"], "active").iter().any(|run| {
-                let mut timed = self.timed_jobs(known).into_iter();
+                let mut timed = self.jobs.timed(&self.cache, &known.ledger).into_iter();
                 !timed.any(|job| run["name"] == job.name && job.state == JobState::Waiting)
             });
         }

@@ -2,6 +2,7 @@
 //! period. The cluster's garbage collector removes them.
 
 use krake_driver::BackendError;
+use krake_model::Viewed as _;
 use krake_model::keys::UID_LABEL;
 use krake_workload::data::mounted_by;
 use krake_workload::list;
@@ -13,18 +14,17 @@ use super::Inner;
 use super::removal::{FOREGROUND, OWNERS};
 use crate::cluster::{call, call_unless};
 use crate::ledger::{Ledger, ObjectRef};
-use crate::movers::name_of;
 use crate::movers::volumes::users;
 use crate::readiness::end_of;
 
 /// Whether a pod belongs to an object, or to one of its `ReplicaSets` or Jobs.
 fn belongs_to(pod: &Value, object: &Value) -> bool {
-    let mut owners = list(&pod["metadata"], "ownerReferences").iter();
+    let mut owners = pod.view().owners().iter();
     owners.any(|owner| {
         let name = owner["name"].as_str().unwrap_or_default();
         let is_between = owner["kind"] == "ReplicaSet" || owner["kind"] == "Job";
-        owner["uid"] == object["metadata"]["uid"]
-            || is_between && name.rsplit_once('-').map(|it| it.0) == Some(name_of(object))
+        owner["uid"] == object.view().uid()
+            || is_between && name.rsplit_once('-').map(|it| it.0) == Some(object.view().name())
     })
 }
 
@@ -32,7 +32,7 @@ fn belongs_to(pod: &Value, object: &Value) -> bool {
 /// that mount one now, and may be of an earlier template.
 fn may_end_later(object: &Value, mounting: &[&Value]) -> bool {
     // Another finalizer would keep the object, and its pods would go on running.
-    let mut finalizers = list(&object["metadata"], "finalizers").iter();
+    let mut finalizers = object.view().finalizers().iter();
     spec_in(object).is_some_and(|(_, pod)| mounted_by(pod).next().is_none())
         && list(&object["spec"], "volumeClaimTemplates").is_empty()
         && finalizers.all(|one| one == FOREGROUND)

@@ -423,7 +423,7 @@ impl Inner {
         let pods = call("listing pods", api.list(&ListParams::default())).await?;
         let mounts = |pod: &&DynamicObject| mounted_by(&pod.data["spec"]).any(|one| one == name);
         let (ended, others): (Vec<_>, Vec<_>) =
-            (pods.iter().filter(mounts)).partition(|pod| self.is_of_ended_job(pod));
+            (pods.iter().filter(mounts)).partition(|pod| self.jobs.is_of_ended_job(pod));
         for pod in ended {
             let (name, params) = (pod.name_any(), DeleteParams::default());
             call_unless(404, "deleting an ended pod", api.delete(&name, &params)).await?;

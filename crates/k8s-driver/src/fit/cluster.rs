@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::PodAffinityTerm;
+use krake_model::Viewed as _;
 use krake_workload::list;
 use krake_workload::requests::is_sidecar;
 use kube::api::DynamicObject;
@@ -74,7 +75,7 @@ impl Machine {
     /// Reads a Node.
     pub fn read(node: &DynamicObject) -> Self {
         let data = &node.data;
-        let taints = data.pointer("/spec/taints").and_then(Value::as_array);
+        let taints = data["spec"]["taints"].as_array();
         let taints = taints.into_iter().flatten().map(|taint| Taint {
             key: text(taint, "key").to_owned(),
             value: text(taint, "value").to_owned(),
@@ -92,8 +93,7 @@ impl Machine {
                 effect: NO_SCHEDULE.to_owned(),
             });
         }
-        let conditions = data.pointer("/status/conditions").and_then(Value::as_array);
-        let mut conditions = conditions.into_iter().flatten();
+        let mut conditions = data.view().conditions().iter();
         Self {
             name: node.metadata.name.clone().unwrap_or_default(),
             labels: node.metadata.labels.clone().unwrap_or_default(),

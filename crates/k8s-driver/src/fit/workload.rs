@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{NodeSelector, Toleration, TopologySpreadConstraint};
-use krake_model::Resources;
+use krake_model::{Resources, Viewed as _};
 use krake_workload::list;
 use krake_workload::pods::pods_of;
 use krake_workload::requests::Requests;
@@ -252,9 +252,9 @@ fn claims(spec: &Value) -> impl Iterator<Item = &str> {
 /// Whether pods of `manifests` use a claim.
 pub fn uses(manifests: &[Value], claim: &str) -> bool {
     manifests.iter().any(|manifest| {
-        let name = manifest.pointer("/metadata/name").and_then(Value::as_str);
+        let name = manifest.view().try_name();
         let begins = |template: &Value| {
-            let template = template.pointer("/metadata/name").and_then(Value::as_str);
+            let template = template.view().try_name();
             let (template, name) = template.zip(name)?;
             let number = claim.strip_prefix(&format!("{template}-{name}-"))?;
             number.parse::<u64>().ok()
@@ -382,8 +382,8 @@ impl Demand {
 /// its volumes are.
 fn with_volumes(group: &mut Group, spec: &Value, volumes: &Volumes) -> Vec<Group> {
     let templates = list(spec, "volumeClaimTemplates").iter();
-    let templates = templates.filter_map(|claim| claim.pointer("/metadata/name")?.as_str());
-    let start = spec.pointer("/ordinals/start").and_then(Value::as_u64);
+    let templates = templates.filter_map(|claim| claim.view().try_name());
+    let start = spec["ordinals"]["start"].as_u64();
     let start = start.unwrap_or_default();
     let mut places: BTreeMap<u64, Vec<Machines>> = BTreeMap::new();
     for template in templates {

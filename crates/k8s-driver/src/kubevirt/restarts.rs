@@ -4,6 +4,7 @@
 //! another one at each start. A kept disk also cannot migrate live, and OpenShift by default refuses
 //! to evict such a machine.
 
+use krake_model::Viewed as _;
 use serde_json::Value;
 
 use super::data_of;
@@ -52,7 +53,7 @@ pub(crate) fn prepare_restarts(manifest: &mut Value, found: Option<&Value>, name
     if data_of(manifest).is_none() {
         return;
     }
-    let name = manifest["metadata"]["name"].as_str().unwrap_or_default();
+    let name = manifest.view().name();
     let address = mac_address(namespace, name);
     let found = found.filter(|found| data_of(found).is_some());
     for (guard, new) in GUARDS

@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 
 use krake_driver::{BackendError, TransferOrder};
-use krake_model::Timestamp;
 use krake_model::keys::{CAPTURED, RECEIVED, is_reserved};
 use krake_model::transfer::Shape;
+use krake_model::{Timestamp, Viewed as _};
 use krake_workload::data::CLAIM;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use super::volumes::{bytes_of, check_mountable, source_of};
-use super::{name_of, noted, refused};
+use super::{noted, refused};
 
 /// A number of bytes in the largest binary unit that divides it.
 pub(crate) fn quantity(bytes: u64) -> String {
@@ -74,7 +74,7 @@ pub(crate) fn render(
 
 /// Adapts the manifest of a claim to the received one, which can neither shrink nor get a source.
 pub(crate) fn keep_received(manifest: &mut Value, live: &Value) {
-    if live["metadata"]["annotations"][RECEIVED].is_string() {
+    if live.view().has(RECEIVED) {
         adapt(manifest, bytes_of(live));
     }
 }
@@ -100,7 +100,7 @@ impl Captured {
     /// claim from a volume that the application has got later.
     pub(crate) fn is_intact(&self, order: &TransferOrder, claims: &[&Value]) -> bool {
         self.claims.iter().all(|(name, uid)| {
-            let is_it = |claim: &&Value| name_of(claim) == name && claim["metadata"]["uid"] == *uid;
+            let is_it = |claim: &&Value| claim.view().name() == name && claim.view().uid() == *uid;
             !order.transfer.volumes.contains_key(name) || claims.iter().any(is_it)
         })
     }

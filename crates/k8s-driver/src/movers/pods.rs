@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use krake_driver::{BackendError, Side, TransferOrder};
+use krake_model::Viewed as _;
 use krake_model::keys::{BUILD, MOVER_LABEL, TRANSFER};
 use krake_model::transfer::Stage;
 use krake_mover::control::{SCRATCH, VOLUMES};
@@ -14,7 +15,7 @@ use serde_json::{Value, json};
 
 use super::security::{Access, Confinement};
 use super::volumes::together;
-use super::{is_deleted, name_of, placement, refused, transfer_of};
+use super::{placement, refused, transfer_of};
 use crate::trouble;
 
 /// What root needs to read all files, or to become the application's user if the storage refuses it.
@@ -44,7 +45,11 @@ pub(crate) fn mover_name(id: &str, side: Side, part: &str) -> String {
 /// What a pod does, if it is a mover.
 pub(crate) fn side_of(pod: &Value) -> Option<Side> {
     let id = transfer_of(pod)?;
-    let is_it = |side: &Side| name_of(pod).starts_with(&format!("krake-{}-{id}-", verb(*side)));
+    let is_it = |side: &Side| {
+        pod.view()
+            .name()
+            .starts_with(&format!("krake-{}-{id}-", verb(*side)))
+    };
     [Side::Sends, Side::Receives].into_iter().find(is_it)
 }
 
@@ -127,7 +132,7 @@ impl Mover<'_> {
     /// Whether it could be the first to mount a claim, read-only, while a pod is replaced. With some
     /// drivers, the next pod would then get a read-only volume too.
     pub(crate) fn has_to_wait(&self) -> bool {
-        self.access.is_read_only && self.neighbour.is_some_and(is_deleted)
+        self.access.is_read_only && self.neighbour.is_some_and(|it| it.view().is_deleted())
     }
 
     pub(crate) fn render(&self, image: &str) -> Result<Value, BackendError> {

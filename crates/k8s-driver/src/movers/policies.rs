@@ -1,13 +1,14 @@
 //! The NetworkPolicies that let movers work in a namespace that denies traffic by default.
 
 use krake_driver::{Side, TransferOrder};
+use krake_model::Viewed as _;
 use krake_model::keys::TRANSFER;
 use krake_mover::control::{DATA_PORT, PAUSE_PORT};
 use krake_workload::{digest, list};
 use serde_json::{Value, json};
 
 use super::placement::selects;
-use super::{is_deleted, name_of, transfer_of};
+use super::transfer_of;
 
 pub(crate) const POLICY: (&str, &str) = ("networking.k8s.io/v1", "NetworkPolicy");
 
@@ -32,13 +33,13 @@ pub(crate) fn render(order: &TransferOrder, present: &[Value], paused: &[&Value]
     let mut all = vec![policy(json!({"name": format!("krake-movers-{id}")}), own)];
     for other in present
         .iter()
-        .filter(|one| transfer_of(one).is_none() && !is_deleted(one))
+        .filter(|one| transfer_of(one).is_none() && !one.view().is_deleted())
     {
         let (selector, uid) = (&other["spec"]["podSelector"], &other["metadata"]["uid"]);
         if list(&other["spec"], "policyTypes").contains(&"Ingress".into())
             && paused.iter().any(|pod| selects(selector, pod))
         {
-            let owner = json!({"apiVersion": POLICY.0, "kind": POLICY.1, "name": name_of(other), "uid": uid});
+            let owner = json!({"apiVersion": POLICY.0, "kind": POLICY.1, "name": other.view().name(), "uid": uid});
             all.push(policy(
                 json!({"name": format!("krake-pause-{id}-{:.8}", digest(uid)), "ownerReferences": [owner]}),
                 json!({"podSelector": selector, "policyTypes": ["Ingress"],

@@ -5,15 +5,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use krake_model::Timestamp;
 use krake_model::keys::ARRIVED;
 use krake_model::transfer::{Doubt, Evidence};
+use krake_model::{Timestamp, Viewed as _};
 use krake_workload::list;
 use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::volumes::users;
-use super::{is_deleted, name_of};
 
 /// For so many seconds a container has to stay ready, unless its `minReadySeconds` is longer.
 pub(crate) const READY_SECONDS: u64 = 30;
@@ -65,7 +64,7 @@ fn writers<'a>(pods: &'a [Value], claim: &str) -> Vec<Writer<'a>> {
                     && mount["readOnly"] != true
             })
         };
-        if is_deleted(pod) || pod["spec"]["restartPolicy"] != "Always" {
+        if pod.view().is_deleted() || pod["spec"]["restartPolicy"] != "Always" {
             continue;
         }
         for (field, statuses) in [
@@ -93,7 +92,7 @@ impl Writer<'_> {
     fn workload(&self) -> &str {
         let metadata = &self.pod["metadata"];
         let owner = metadata["ownerReferences"][0]["name"].as_str();
-        let name = owner.unwrap_or(name_of(self.pod));
+        let name = owner.unwrap_or(self.pod.view().name());
         let hash = metadata["labels"]["pod-template-hash"].as_str();
         (hash.and_then(|hash| name.strip_suffix(hash)?.strip_suffix('-'))).unwrap_or(name)
     }
@@ -131,7 +130,7 @@ impl Writer<'_> {
 
     /// Since when all containers of its pod are ready, or since when they are not.
     fn since(&self, status: &str) -> Option<Timestamp> {
-        let mut all = list(&self.pod["status"], "conditions").iter();
+        let mut all = self.pod.view().conditions().iter();
         let found = all.find(|one| one["type"] == "ContainersReady" && one["status"] == status);
         time(&found?["lastTransitionTime"])
     }
@@ -219,7 +218,7 @@ fn doubts(pods: &[Value], claim: &str, trial: &Trial) -> Vec<Doubt> {
         let message = format!(
             "container `{}` of pod `{}` {what} ready for {} s",
             one.spec["name"].as_str().unwrap_or_default(),
-            name_of(one.pod),
+            one.pod.view().name(),
             trial.ready_seconds
         );
         Some(doubt(shown, message, crashed.or(guilty.as_deref())))
@@ -232,9 +231,12 @@ pub(crate) fn judge(pods: &[Value], claims: &[&Value], trial: &Trial) -> Option<
     // The capture has nothing of the claim of a new replica, unless a move has brought that here.
     let is_captured = |claim: &&&Value| {
         time(&claim["metadata"]["creationTimestamp"]) <= Some(trial.captured_at)
-            || claim["metadata"]["annotations"][ARRIVED].is_string()
+            || claim.view().has(ARRIVED)
     };
-    let names = claims.iter().filter(is_captured).map(|one| name_of(one));
+    let names = claims
+        .iter()
+        .filter(is_captured)
+        .map(|one| one.view().name());
     let names = BTreeSet::from_iter(names.chain(trial.suspects.iter().map(String::as_str)));
     let all = Vec::from_iter(names.iter().flat_map(|claim| doubts(pods, claim, trial)));
     let strongest = all.iter().max_by_key(|one| one.evidence)?.clone();

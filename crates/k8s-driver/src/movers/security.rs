@@ -1,5 +1,6 @@
 //! The users and capabilities of movers and sidecars.
 
+use krake_model::Viewed as _;
 use krake_mover::control::User;
 use krake_workload::list;
 use krake_workload::pods::spec_in;
@@ -70,7 +71,7 @@ impl Confinement {
             // The project has one level. A sender's constraints give it the first group.
             let differs = |one: &&Value| match setting(one, "fsGroup") {
                 Some(group) => *group != first,
-                None => one["metadata"]["annotations"][CONSTRAINTS].is_string(),
+                None => one.view().has(CONSTRAINTS),
             };
             let is_guessed = users.iter().all(|one| one["apiVersion"] == "apps/v1");
             let is_read_only = is_guessed || users.iter().any(differs);
@@ -98,9 +99,9 @@ impl Confinement {
 
     /// The operator may have given a namespace another level than the site's.
     pub(crate) fn of(namespace: &Value, site: PodSecurity) -> Self {
-        let range = namespace["metadata"]["annotations"][UID_RANGE].as_str();
+        let range = namespace.view().annotation(UID_RANGE);
         let first = range.and_then(|range| range.split(['/', '-']).next()?.parse().ok());
-        let level = namespace["metadata"]["labels"][POD_SECURITY_LABEL].as_str();
+        let level = namespace.view().label(POD_SECURITY_LABEL);
         match (first, level, site) {
             (Some(first), ..) => Self::Range(first),
             (_, Some("restricted"), _) | (_, None, PodSecurity::Restricted) => Self::Restricted,

@@ -1,5 +1,6 @@
 //! The sidecar through which a sender pauses the pods that write the volumes.
 
+use krake_model::Viewed as _;
 use krake_mover::control::token_digest;
 use krake_workload::hooks::HOOK;
 use krake_workload::list;
@@ -31,7 +32,7 @@ pub(crate) fn is_for(manifest: &Value) -> bool {
     spec_in(manifest).is_some_and(|(_, spec)| {
         matches!(manifest["apiVersion"].as_str(), Some("v1" | "apps/v1"))
             && matches!(spec["restartPolicy"].as_str(), None | Some("Always"))
-            && manifest["metadata"]["annotations"][HOOK].is_null()
+            && !manifest.view().has(HOOK)
             && spec["hostPID"] != true
             && spec["hostNetwork"] != true
             && !writers(spec, list(&manifest["spec"], "volumeClaimTemplates")).is_empty()
@@ -150,12 +151,8 @@ fn failure_of(container: &Value) -> Option<String> {
 pub(crate) fn judge(pods: &[Value], is_trial: bool, now: jiff::Timestamp) -> Verdict {
     let is_older =
         |time: &Value, seconds| time_of(time).is_some_and(|at| now.as_second() - at >= seconds);
-    let condition = |pod: &Value, kind: &str| {
-        let mut all = list(&pod["status"], "conditions").iter();
-        all.find(|one| one["type"] == kind)
-            .cloned()
-            .unwrap_or_default()
-    };
+    let condition =
+        |pod: &Value, kind: &str| pod.view().condition(kind).cloned().unwrap_or_default();
     let has_been = |pod: &Value, status: &str, seconds| {
         let ready = condition(pod, "Ready");
         ready["status"] == status && is_older(&ready["lastTransitionTime"], seconds)

@@ -2,15 +2,13 @@
 
 use std::time::{Duration, Instant};
 
-use krake_model::Timestamp;
+use krake_model::{Timestamp, Viewed as _};
 use krake_mover::control::{Order, Status};
 use krake_workload::data::CLAIM;
 use krake_workload::requests::amounts;
-use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::claims::quantity;
-use super::name_of;
 use super::volumes::bytes_of;
 
 pub(crate) const GROUP: &str = "snapshot.storage.k8s.io";
@@ -46,7 +44,7 @@ impl Class {
             return Err(why);
         }
         let own = Self {
-            name: name_of(class).to_owned(),
+            name: class.view().name().to_owned(),
             driver: class["driver"].as_str().unwrap_or_default().to_owned(),
         };
         let why = "has `deletionPolicy: Retain`, so each refresh would leave a snapshot behind";
@@ -66,7 +64,7 @@ impl Class {
     pub(crate) fn snapshot(&self, name: &str, claim: &Value) -> Value {
         json!({"apiVersion": SNAPSHOT.0, "kind": SNAPSHOT.1, "metadata": {"name": name},
             "spec": {"volumeSnapshotClassName": self.name,
-                "source": {"persistentVolumeClaimName": name_of(claim)}}})
+                "source": {"persistentVolumeClaimName": claim.view().name()}}})
     }
 }
 
@@ -75,7 +73,7 @@ pub(crate) fn clone_of(snapshot: &Value, claim: &Value) -> Value {
     let restored = json!({"storage": snapshot["status"]["restoreSize"]});
     let restored = amounts(Some(&restored)).get("storage").copied();
     let (name, bytes) = (
-        name_of(snapshot),
+        snapshot.view().name(),
         bytes_of(claim).max(restored.unwrap_or(0)),
     );
     json!({"apiVersion": "v1", "kind": CLAIM, "metadata": {"name": name}, "spec": {
@@ -107,7 +105,7 @@ fn interval(order: &Order) -> Duration {
 /// Whether an order would capture a snapshot from before the start that has proven the data. That
 /// may have the damage which was repaired since.
 pub(crate) fn is_unproven(snapshot: &Value, order: &Order) -> bool {
-    let taken = Timestamp::deserialize(&snapshot["metadata"]["creationTimestamp"]).ok();
+    let taken = snapshot.view().created();
     let is_accepted = order.alarm.as_ref().is_some_and(|one| one.is_accepted);
     let is_proven = order.proof.is_some() && !order.is_held() && !is_accepted;
     is_proven && taken < order.starts.iter().flatten().last().copied()

@@ -3,6 +3,7 @@
 //! Each change of a template restarts its pods. So an addition waits for the user's next rollout,
 //! which an annotation of the object makes recognisable.
 
+use krake_model::Viewed as _;
 use krake_model::keys::BUILD;
 use krake_mover::control::PAUSE_PORT;
 use krake_workload::data::{mounted_by, templates_of};
@@ -113,9 +114,8 @@ pub(crate) fn add_level(manifest: &mut Value, namespace: &str, live: &Value, res
 pub(crate) fn bypass_mesh(manifest: &mut Value, namespace: &Value, live: &Value, restarts: bool) {
     let port = PAUSE_PORT.to_string();
     let has_port = |ports: &str| ports.split(',').any(|one| one.trim() == port);
-    let ports_in = |object: Option<&Value>, key: &str| {
-        Some(object?["metadata"]["annotations"][key].as_str()?.to_owned())
-    };
+    let ports_in =
+        |object: Option<&Value>, key: &str| Some(object?.view().annotation(key)?.to_owned());
     for key in MESH_PORTS {
         let others =
             ports_in(template_of(manifest), key).or_else(|| ports_in(Some(namespace), key));

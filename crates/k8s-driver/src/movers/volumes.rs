@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use krake_driver::{BackendError, TransferOrder};
-use krake_model::Timestamp;
 use krake_model::keys::{KEEPING_ANNOTATION, UID_LABEL};
 use krake_model::transfer::{Left, Shape};
 use krake_model::volume::Keeping;
+use krake_model::{Timestamp, Viewed as _};
 use krake_workload::data::{CLAIM, Claims, is_numbered, mounted_by, templates_of};
 use krake_workload::pods::spec_in;
 use krake_workload::requests::amounts;
@@ -15,13 +15,13 @@ use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::pods::{has_ended, is_mover};
-use super::{is_deleted, name_of, noted, refused, transfer_of};
+use super::{noted, refused, transfer_of};
 use crate::trouble;
 
 /// The manifest that a claim comes from, and the claim or its template in that manifest.
 pub(crate) fn source_of<'a>(manifests: &'a [Value], claim: &str) -> Option<(&'a Value, &'a Value)> {
     let mut all = manifests.iter();
-    let declared = all.find(|one| one["kind"] == CLAIM && name_of(one) == claim);
+    let declared = all.find(|one| one["kind"] == CLAIM && one.view().name() == claim);
     declared.map(|one| (one, one)).or_else(|| {
         let mut sets = manifests
             .iter()
@@ -58,7 +58,7 @@ pub(crate) fn check_mountable(claim: &Value) -> Result<(), BackendError> {
     match claim["spec"]["volumeMode"] == "Block" {
         true => Err(refused(format!(
             "claim `{}` is a block volume, and Krake copies only file systems",
-            name_of(claim)
+            claim.view().name()
         ))),
         false => Ok(()),
     }
@@ -99,11 +99,11 @@ pub(crate) fn shapes(
     for claim in claims {
         // A claim that has lost its volume still counts, or the standby would drop the only copy.
         let was_bound = matches!(claim["status"]["phase"].as_str(), Some("Bound" | "Lost"));
-        if is_deleted(claim) || transfer_of(claim).is_some() || !was_bound {
+        if claim.view().is_deleted() || transfer_of(claim).is_some() || !was_bound {
             continue;
         }
-        let (name, kept) = (name_of(claim), keeping(claim));
-        let is_own = match (&kept, claim["metadata"]["labels"][UID_LABEL].as_str()) {
+        let (name, kept) = (claim.view().name(), keeping(claim));
+        let is_own = match (&kept, claim.view().label(UID_LABEL)) {
             (Some(kept), _) => {
                 (kept.uid, &*kept.claim) == (workload.uid, name)
                     && (Some(kept.epoch) == last || order.transfer.volumes.contains_key(name))
@@ -117,10 +117,7 @@ pub(crate) fn shapes(
         if let Some((source, _)) = source_of(manifests, name).filter(|_| is_own) {
             check_mountable(claim)?;
             let shape = Shape {
-                id: claim["metadata"]["uid"]
-                    .as_str()
-                    .unwrap_or_default()
-                    .to_owned(),
+                id: claim.view().uid().to_owned(),
                 source: title(source),
                 bytes: bytes_of(claim),
                 part: name.to_owned(),
@@ -195,7 +192,7 @@ pub(crate) fn has_restarted(
     let captured = Some(earlier.at.plus_millis(-1000));
     let since = captured.max(moved.map(|at| at.plus_millis(START_MILLIS)));
     pods.iter().any(|pod| {
-        let created = Timestamp::deserialize(&pod["metadata"]["creationTimestamp"]).ok();
+        let created = pod.view().created();
         created > since || containers(pod).any(|one| one["restartCount"].as_u64() > Some(0))
     })
 }
@@ -219,7 +216,8 @@ fn has_mounted(pod: &Value) -> bool {
 pub(crate) fn first_user<'a>(pods: &'a [Value], claim: &str) -> Option<&'a Value> {
     let all = users(pods, |one| one == claim);
     let is_mounted = all.iter().any(|pod| has_mounted(pod));
-    all.into_iter().find(|pod| !is_mounted && !is_deleted(pod))
+    all.into_iter()
+        .find(|pod| !is_mounted && !pod.view().is_deleted())
 }
 
 /// The containers of a pod's spec that mount a claim writable. `templates` are the claim templates
@@ -245,7 +243,7 @@ pub(crate) fn neighbour<'a>(pods: &'a [Value], claims: &[&Value]) -> Option<&'a 
     let is_local = |name: &str| {
         claims
             .iter()
-            .any(|one| name_of(one) == name && !is_shared(one))
+            .any(|one| one.view().name() == name && !is_shared(one))
     };
     let placed = users(pods, is_local).into_iter();
     let placed = placed.filter(|pod| pod["spec"]["nodeName"].is_string());
@@ -253,7 +251,7 @@ pub(crate) fn neighbour<'a>(pods: &'a [Value], claims: &[&Value]) -> Option<&'a 
         // A pod that runs and stays holds the volume itself.
         let runs = pod["status"]["phase"] == "Running";
         (
-            !is_deleted(pod),
+            !pod.view().is_deleted(),
             runs,
             pod["metadata"]["creationTimestamp"].as_str(),
         )

@@ -9,7 +9,7 @@ use krake_model::application::{CopyRole, CopyState, CopyStatus, LastReady};
 use krake_model::assignment::{Assigned, AssignedCopy};
 use krake_model::decision::Target;
 use krake_model::several::SlotNumber;
-use krake_model::{AppKey, AppUid, ApplicationSpec, Epoch, Resources, Timestamp};
+use krake_model::{AppKey, AppUid, ApplicationSpec, Epoch, Resources, Timestamp, Viewed as _};
 use krake_owner::slots::{Slots, preview};
 use krake_owner::what_if::{self, Fate, Supposed};
 use krake_owner::world::World as _;
@@ -118,7 +118,7 @@ impl Played {
         let mut app = StoredApp::new(key.clone(), uid, spec, resolved);
         app.may_wait = replay.waits;
         let manifests = spec.source.manifests.iter().cloned();
-        let manifests = manifests.filter(|one| one["metadata"]["annotations"][HOOK].is_null());
+        let manifests = manifests.filter(|one| !one.view().has(HOOK));
         let (mut jobs, others): (Vec<Value>, Vec<Value>) = manifests.partition(is_batch);
         jobs.retain(|job| {
             JobView::of(job).is_some_and(|job| job.suspension().is_none() && !job.is_paused())

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{bail, ensure};
 use krake_model::decision::Target;
 use krake_model::forecast::{Forecast, HOURS_MAX, PAST_HOURS};
-use krake_model::{NodeId, Resources, Steady, Timestamp};
+use krake_model::{NodeId, Resources, Steady, Timestamp, Viewed as _};
 use krake_owner::world::{Liveness, World};
 use krake_placement::decide::SiteState;
 use krake_placement::near::Geography;
@@ -85,7 +85,7 @@ fn sites_of<'a>(replay: &'a Replay, apps: &[Played], notes: &mut Vec<String>) ->
     };
     let mut all = Vec::new();
     for object in objects {
-        let name = object["metadata"]["name"].as_str().unwrap_or_default();
+        let name = object.view().name();
         match sites::of_object(&replay.table, object) {
             Some(backends) => all.extend(backends),
             None => notes.push(format!(

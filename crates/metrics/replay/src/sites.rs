@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use krake_model::decision::Target;
 use krake_model::resources::{parse_quantity, parse_quantity_millis};
-use krake_model::{NodeId, Resources};
+use krake_model::{NodeId, Resources, Viewed as _};
 use krake_placement::decide::SiteState;
 use krake_spec::expose::Gateway;
 use krake_spec::site::{labels_of, position_of};
@@ -78,7 +78,7 @@ pub(crate) fn of_object<'a>(table: &'a Table, object: &Value) -> Option<Vec<Site
     let mut names = names.filter_map(|label| labels.get(label));
     let (zone, series) = names.find_map(|name| Some((name.to_lowercase(), table.of(name)?)))?;
     let node: NodeId = object["spec"]["node"].as_str()?.parse().ok()?;
-    let site = object["metadata"]["name"].as_str()?;
+    let site = object.view().try_name()?;
     let values: BTreeMap<String, f64> = read(&object["status"]["metrics"]).unwrap_or_default();
     let backend = |(name, status): (&String, &Value)| {
         let record = &object["spec"]["backends"][name];

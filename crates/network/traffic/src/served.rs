@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use krake_model::AppUid;
 use krake_model::served::{Served, ServedState};
 use krake_model::traffic::Wiring;
+use krake_model::{AppUid, Viewed as _};
 use krake_spec::expose::{EXPOSE_MAX, Entrance};
 use krake_workload::outage;
 use krake_workload::services::{Service, ingress_backends};
@@ -111,8 +111,7 @@ fn services_behind<'a>(
         let is_unknown = match service {
             Some(service) => service.pods.is_empty(),
             None => {
-                let is_named =
-                    |one: &Value| one["kind"] == "Service" && one["metadata"]["name"] == name;
+                let is_named = |one: &Value| one["kind"] == "Service" && one.view().name() == name;
                 // Some controllers take an action from an annotation, in place of a Service.
                 port["name"] == "use-annotation"
                     || (manifests.iter()).any(|one| is_named(one) || outage::is_operated(one))

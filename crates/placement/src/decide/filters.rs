@@ -100,7 +100,9 @@ pub(crate) fn filter(
             Gateway::None => "it has no gateway",
             _ => "its gateway has no ingress controller",
         };
-        reject(Filter::Kind, &|| format!("{lack}, which spec.expose needs"));
+        reject(Filter::Kind, &|| {
+            format!("{lack}{}", krake_model::legacy::FOR_EXPOSE)
+        });
     }
     let (needs, subject) = if is_current {
         (&problem.growth, "its new version ")

@@ -11,7 +11,7 @@ use krake_kube_api::{ApiError, Kind};
 use krake_model::decision::Target;
 use krake_model::kinds::{KRAKE, RBAC};
 use krake_model::plain::{APP, app_of};
-use krake_model::{AppKey, AppUid, GroupId};
+use krake_model::{AppKey, AppUid, GroupId, Viewed as _};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -102,12 +102,11 @@ pub fn is_released(catalog: &Catalog, app: &AppKey, site: &str) -> bool {
 
 /// Refuses a client's change or deletion of a frozen object. Rights can always be taken away.
 pub async fn check(catalog: &Catalog, kind: &Kind, object: &Value) -> Result<(), ApiError> {
-    let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default();
     let (namespace, app) = match (kind.group.as_str(), kind.plural.as_str()) {
         (RBAC, _) | ("", QUOTAS) => return Ok(()),
-        ("", "namespaces") => (text("name"), APP),
-        (KRAKE, "applications") => (text("namespace"), text("name")),
-        _ => (text("namespace"), APP),
+        ("", "namespaces") => (object.view().name(), APP),
+        (KRAKE, "applications") => (object.view().namespace(), object.view().name()),
+        _ => (object.view().namespace(), APP),
     };
     let frozen = || of(catalog, namespace).filter(|(freeze, _)| freeze.holds(app));
     if frozen().is_some() {

@@ -17,9 +17,7 @@ use krake_model::plain::is_custom_group;
 
 pub use self::events::event;
 pub use self::plain::ADVICE;
-pub use self::stored::{
-    has_finalizer, is_cordoned, is_draining, keeps_volumes, manifests_of, spec_of, unsupported,
-};
+pub use self::stored::{is_cordoned, is_draining, spec_of, unsupported};
 
 /// The API group of the federation's own kinds.
 pub const GROUP: &str = "krake.dev";

@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 
 use krake_consensus::SUBMITTED_BYTES_MAX;
-use krake_model::GroupId;
 use krake_model::keys::EXEMPT;
 use krake_model::kinds::{Storage, stored_as};
+use krake_model::{GroupId, Viewed as _};
 use serde_json::Value;
 
 use crate::catalog::Catalog;
@@ -81,7 +81,7 @@ fn exemption(namespace: &str) -> String {
 
 /// Whether a Namespace object has the exemption.
 pub fn is_exempt(namespace: &Value) -> bool {
-    namespace["metadata"]["annotations"][EXEMPT] == "true"
+    namespace.view().is_marked(EXEMPT)
 }
 
 /// Why a namespace may not grow in a group.
@@ -166,8 +166,9 @@ fn weight(object: &Value) -> usize {
 
 /// Whether a write makes an object larger. One that moves, pauses or deletes it does not.
 pub fn grows(old: Option<&Value>, new: &Value) -> bool {
-    let is_deleted = krake_plain::is_deleted;
-    old.is_none_or(|old| (is_deleted(old) || !is_deleted(new)) && weight(new) > weight(old))
+    old.is_none_or(|old| {
+        (old.view().is_deleted() || !new.view().is_deleted()) && weight(new) > weight(old)
+    })
 }
 
 /// A problem and its remedy for each crowded group, with the namespaces that fill it.

@@ -11,7 +11,7 @@ use krake_access::rbac::{self, Role};
 use krake_access::roles;
 use krake_consensus::{Expect, Operation};
 use krake_model::metric::{PlacementDefaultsSpec, built_in};
-use krake_model::{Genesis, GroupId};
+use krake_model::{Genesis, GroupId, Viewed as _};
 use krake_node_catalog::catalog::put;
 use krake_node_catalog::clock::now;
 use krake_node_catalog::controller::{self, ALL, Queue, Reconciler, Requeue};
@@ -92,11 +92,7 @@ pub fn at_founding(genesis: &Genesis) -> impl Iterator<Item = Operation> {
     objects(genesis, &defaults)
         .into_iter()
         .filter_map(|(key, mut object)| {
-            matches!(
-                object["metadata"]["name"].as_str(),
-                Some("carbon" | "price")
-            )
-            .then(|| {
+            matches!(object.view().try_name(), Some("carbon" | "price")).then(|| {
                 object["spec"]["maxAge"] = krake_model::metric::FOUNDING_MAX_AGE.into();
                 put(key, records::write(&object), Expect::Absent)
             })

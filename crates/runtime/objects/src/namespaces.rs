@@ -12,11 +12,10 @@ use krake_consensus::{Expect, Operation, ProposeError};
 use krake_model::keys::FINALIZER;
 use krake_model::kinds::{Storage, stored_as};
 use krake_model::plain::app_of;
-use krake_model::{GroupId, Revision};
+use krake_model::{GroupId, Revision, Viewed as _};
 use krake_node_catalog::catalog::{Catalog, put};
 use krake_node_catalog::clock::now;
 use krake_node_catalog::kinds::access::{ROLE_BINDINGS, ROLES};
-use krake_node_catalog::kinds::has_finalizer;
 use krake_node_catalog::records;
 use serde_json::{Value, json};
 use tracing::debug;
@@ -97,7 +96,7 @@ fn known(catalog: &Catalog) -> BTreeMap<String, Known> {
             revision: entry.modified,
             // The API notes each client that writes an object. The leader of the meta group does
             // not write through the API.
-            is_written: fields.is_some() || krake_plain::is_deleted(&object),
+            is_written: fields.is_some() || object.view().is_deleted(),
         };
         (records::object_names(&key).1, known)
     });
@@ -149,7 +148,7 @@ fn object(name: &str) -> Value {
 async fn release(catalog: &Catalog) -> anyhow::Result<()> {
     for (key, mut object, entry) in catalog.read_all(&records::objects("namespaces", "")) {
         let name = records::object_names(&key).1;
-        if !krake_plain::is_deleted(&object) || !has_finalizer(&object, FINALIZER) {
+        if !object.view().is_deleted() || !object.view().has_finalizer(FINALIZER) {
             continue;
         }
         let group = catalog.group_of(&app_of(&name));

@@ -14,7 +14,7 @@ use krake_access::quota::{self, Amounts, Demand, Limit};
 use krake_access::scaling::Scaling;
 use krake_consensus::{Entry, Expect, Operation, ProposeError, ReadError};
 use krake_model::condition::Reason;
-use krake_model::{AppKey, Revision};
+use krake_model::{AppKey, Revision, Viewed as _};
 use krake_node_catalog::catalog::{self, Catalog, put};
 use krake_node_catalog::custom;
 use krake_node_catalog::kinds::access::QUOTAS;
@@ -106,10 +106,9 @@ fn count_pods(limits: &[Limit]) -> bool {
 
 /// Whether the sites of an application stay with an earlier revision until its user acts.
 fn stays_behind(application: &Value) -> bool {
-    let status = &application["status"];
-    let mut conditions = krake_workload::list(status, "conditions").iter();
-    application["spec"]["rollout"]["paused"] == true
-        || status["rollout"]["state"] == "RolledBack"
+    let mut conditions = application.view().conditions().iter();
+    application.app_view().is_paused()
+        || application["status"]["rollout"]["state"] == "RolledBack"
         || conditions.any(|one| one["reason"] == Reason::RolledBack)
 }
 
@@ -211,7 +210,7 @@ impl Quotas {
 
     /// Warnings about what the quotas of an application's namespace cannot count.
     pub fn uncounted(&self, app: &Value) -> Vec<String> {
-        let limits = self.limits(app["metadata"]["namespace"].as_str().unwrap_or_default());
+        let limits = self.limits(app.view().namespace());
         match count_pods(&limits) {
             true => quota::uncounted(app),
             false => Vec::new(),
@@ -248,7 +247,7 @@ impl Quotas {
 
     /// The `status` of a ResourceQuota.
     pub fn status(&self, object: &Value) -> Value {
-        let namespace = object["metadata"]["namespace"].as_str().unwrap_or_default();
+        let namespace = object.view().namespace();
         let all = others(&self.demands(namespace), &[], "");
         let (mut hard, mut used) = (Map::new(), Map::new());
         for Limit {

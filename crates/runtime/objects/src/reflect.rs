@@ -10,7 +10,7 @@ use krake_model::application::{CopyState, CopyStatus};
 use krake_model::condition::EventReason;
 use krake_model::decision::Outcome;
 use krake_model::phase::Phase;
-use krake_model::{AppKey, GroupId, NodeId, Revision, plain};
+use krake_model::{AppKey, AppView, GroupId, NodeId, Revision, Viewed as _, plain};
 use krake_node_catalog::catalog::{self, Catalog, put};
 use krake_node_catalog::clock::now;
 use krake_node_catalog::controller::{self, Queue, Reconciler, Requeue};
@@ -304,11 +304,11 @@ impl Reflector {
         let refused = objects
             .iter()
             .filter(|one| group_of(one).is_some() && is_refused(one));
-        let manifests = krake_workload::list(&spec["source"], "manifests");
+        let manifests = AppView::of_spec(&spec).manifests();
         // The Application may still be that of an earlier Job with the same name.
         let job = objects.first().filter(|job| {
             let mut sent = manifests.iter().filter_map(origin);
-            app.is_job() && sent.any(|(uid, _)| job["metadata"]["uid"] == uid)
+            app.is_job() && sent.any(|(uid, _)| job.view().uid() == uid)
         });
         let failed = failed.filter(|_| job.is_some() || !app.is_job());
         let reason = failed.as_ref().map(|one| one.reason.clone());
@@ -350,7 +350,7 @@ impl Reflector {
                 Some(plural) => plural,
                 None => plain::kind_named(object["kind"].as_str()?)?.plural,
             };
-            let name = object["metadata"]["name"].as_str()?;
+            let name = object.view().try_name()?;
             let key = records::object_key(plural, &app.namespace, name);
             let read = revisions.get(&key).copied();
             Some((key, read.map_or(Expect::Absent, Expect::Revision)))
@@ -381,7 +381,7 @@ impl Reflector {
         let known = known.into_iter().map(|(key, event, _)| (key, event));
         let mut known: BTreeMap<String, Value> = known.collect();
         for one in warnings.into_iter().take(EVENTS_MAX) {
-            let uid = one.object["metadata"]["uid"].as_str().unwrap_or_default();
+            let uid = one.object.view().uid();
             let name = format!("{begin}{}", uid.replace('-', ""));
             let told = known.remove(&key(&name));
             if told.is_none_or(|told| told["message"] != one.message) {
@@ -425,7 +425,7 @@ fn event_about(
     (reason, message): (EventReason, String),
     name: &str,
 ) -> Option<Value> {
-    let uid = object["metadata"]["uid"].as_str()?.parse().ok()?;
+    let uid = object.view().try_uid()?.parse().ok()?;
     let draft = EventDraft { reason, message };
     let mut event = event(app, uid, &draft, name);
     let about = &mut event["involvedObject"];

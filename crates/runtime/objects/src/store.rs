@@ -27,7 +27,7 @@ use krake_kube_api::{
     ApiError, EventLog, Freshness, Kind, LazyObject, Listing, Room, Scope, Staleness, Store,
 };
 use krake_model::kinds::{KINDS, Storage, descriptor};
-use krake_model::{AppKey, GroupId, Revision, plain};
+use krake_model::{AppKey, GroupId, Revision, Viewed as _, plain};
 use krake_node_catalog::catalog::{self, Catalog, PATIENCE};
 use krake_node_catalog::kinds::access::QUOTAS;
 use krake_node_catalog::kinds::resource;
@@ -570,7 +570,7 @@ impl CatalogStore {
         {
             status.remove("health");
         }
-        if resource(kind) == "namespaces" && krake_plain::is_deleted(&object) {
+        if resource(kind) == "namespaces" && object.view().is_deleted() {
             object["status"]["phase"] = "Terminating".into();
         }
         if replaces.is_some() && whole.is_none() {

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use krake_consensus::Entry;
 use krake_model::keys::FINALIZER;
-use krake_model::{AppKey, ApplicationSpec, GroupId, Revision, Timestamp, plain};
+use krake_model::{AppKey, ApplicationSpec, GroupId, Revision, Timestamp, Viewed as _, plain};
 use krake_node_catalog::catalog::{self, Catalog};
-use krake_node_catalog::kinds::views::{self, Placement};
-use krake_node_catalog::kinds::{has_finalizer, spec_of, unsupported};
+use krake_node_catalog::kinds::views::Placement;
+use krake_node_catalog::kinds::{spec_of, unsupported};
 use krake_node_catalog::level::Feature;
 use krake_node_catalog::{records, volumes};
 use krake_node_federation::federation::Federation;
@@ -150,19 +150,24 @@ fn read(
     spec: &ApplicationSpec,
     resolved: Resolved,
 ) -> Option<StoredApp> {
-    let metadata: views::Metadata = views::of(&object["metadata"]);
-    let mut stored = StoredApp::new(app.clone(), metadata.uid?, spec, resolved);
-    stored.generation = metadata.generation.unwrap_or(1);
+    let metadata = object.view();
+    let mut stored = StoredApp::new(app.clone(), metadata.uid().parse().ok()?, spec, resolved);
+    stored.generation = metadata.generation().unwrap_or(1);
     stored.deleting = metadata.is_deleted();
-    stored.created = metadata.creation_timestamp;
-    stored.keeps_volumes = metadata.keeps_volumes();
-    stored.start_now = metadata.annotations.start_now;
+    stored.created = metadata.created().unwrap_or_default();
+    stored.keeps_volumes = object.app_view().keeps_volumes();
+    stored.start_now = object.app_view().start_now().to_owned();
     stored.priority = JobSettings::of(object)
         .priority()
         .unwrap_or(stored.priority);
     stored.confirmed = krake_model::loss::confirmed(object);
     stored.confirmed_capture = krake_model::loss::confirmed_capture(object);
-    stored.status = Deserialize::deserialize(&object["status"]).unwrap_or_default();
+    stored.status = object
+        .app_view()
+        .status()
+        .ok()
+        .flatten()
+        .unwrap_or_default();
     if spec.standby.is_some() {
         stored.written = revision_times(&federation.catalog, app, spec);
     }
@@ -257,7 +262,7 @@ pub(super) fn load(
         catalog.entry(&records::assign_key(app)).is_some()
             || catalog.entry(&records::coordination_key(app)).is_some()
     };
-    if is_empty && !krake_plain::is_deleted(&object) && !is_placed() {
+    if is_empty && !object.view().is_deleted() && !is_placed() {
         return None;
     }
     let (mut policy, needs, errors) = resolve(&spec, &app.namespace, &definitions, defaults);
@@ -270,7 +275,7 @@ pub(super) fn load(
     }
     krake_node_catalog::sealed::confine(&mut policy, holders.clone());
     let app = read(federation, app, &object, &spec, (policy, needs))?;
-    let is_released = app.deleting && !has_finalizer(&object, FINALIZER);
+    let is_released = app.deleting && !object.view().has_finalizer(FINALIZER);
     Loaded {
         app,
         entry,

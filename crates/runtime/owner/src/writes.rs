@@ -11,7 +11,7 @@ use krake_model::application::ApplicationStatus;
 use krake_model::decision::Outcome;
 use krake_model::keys::{FINALIZER, KEEP_VOLUMES};
 use krake_model::several::{Coordination, SlotNumber, SlotRecord};
-use krake_model::{AppKey, DecisionRecord, Epoch, Revision};
+use krake_model::{AppKey, DecisionRecord, Epoch, Revision, Viewed as _};
 use krake_node_catalog::catalog::{Catalog, as_read, put};
 use krake_node_catalog::clock::now;
 use krake_node_catalog::kinds::event;
@@ -275,10 +275,9 @@ impl Owner {
         let group = self.catalog().group_of(app);
         let mut object = loaded.object();
         let others: Vec<Value> = object
-            .pointer("/metadata/finalizers")
-            .and_then(Value::as_array)
-            .into_iter()
-            .flatten()
+            .view()
+            .finalizers()
+            .iter()
             .filter(|finalizer| *finalizer != FINALIZER)
             .cloned()
             .collect();

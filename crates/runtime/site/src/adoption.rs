@@ -17,9 +17,9 @@ use anyhow::{Context as _, bail};
 use krake_consensus::{Expect, Operation};
 use krake_driver::Adoption;
 use krake_kube_api::Service;
-use krake_model::GroupId;
 use krake_model::decision::Target;
 use krake_model::ids::is_dns_label;
+use krake_model::{GroupId, Viewed as _};
 use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::frozen::{self, Freeze, Stage};
 use krake_node_catalog::level::Feature;
@@ -333,7 +333,7 @@ impl Adoptions {
             let stored = self
                 .catalog()
                 .read(&Key::<Value>::new(Home::Group(group), key));
-            if stored.is_some_and(|(object, _)| object["metadata"]["uid"] == *uid) {
+            if stored.is_some_and(|(object, _)| object.view().uid() == *uid) {
                 let operations = deletions.entry(group).or_default();
                 operations.push(delete(key.clone()));
             }

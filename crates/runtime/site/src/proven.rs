@@ -1,7 +1,7 @@
 //! Whether the rights in a workload are those of an application that has run.
 
 use krake_driver::Workload;
-use krake_node_catalog::kinds::manifests_of;
+use krake_model::Viewed as _;
 use krake_node_catalog::sealed::Verified;
 use krake_node_federation::federation::Federation;
 use krake_workload::history::digest_of;
@@ -24,8 +24,8 @@ pub fn has_run_with_its_rights(
     let (app, catalog) = (&workload.app, &federation.catalog);
     let grants: Vec<_> = workload.components.iter().filter_map(grant).collect();
     let has_run = |stored: &Verified<'_>| {
-        let ready = &stored.outline()?.0.status.last_ready?.revision;
-        let newest = manifests_of(stored.application().ok()??);
+        let ready = &stored.outline()?.0.app_view().last_ready().ok()??.revision;
+        let newest = stored.application().ok()??.manifests();
         let manifests = if digest_of(newest) == *ready {
             // The digest leaves out the overrides. Those of an assigned spec are not new.
             let mut assigned = catalog.assignments(app).ok()?.into_iter();

@@ -9,7 +9,7 @@ use krake_answers::dashboard::{
 use krake_answers::health::{self, View};
 use krake_consensus::Entry;
 use krake_gossip::Seen;
-use krake_model::{AppKey, GroupId, NodeId, Revision, Timestamp};
+use krake_model::{AppKey, GroupId, NodeId, Revision, Timestamp, Viewed as _};
 use krake_node_catalog::catalog::{Catalog, parse};
 use krake_node_catalog::clock::now;
 use krake_node_catalog::kinds::{is_cordoned, is_draining};
@@ -227,7 +227,7 @@ impl Feed {
         for (_, mut object, _) in catalog.read_all(&records::objects("sites", "")) {
             let node = object["spec"]["node"].as_str();
             let node = node.and_then(|node| node.parse().ok());
-            let name = object["metadata"]["name"].as_str().map(str::to_owned);
+            let name = object.view().try_name().map(str::to_owned);
             let (Some(node), Some(name)) = (node, name) else {
                 continue;
             };

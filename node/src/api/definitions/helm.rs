@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use axum::extract::Request;
 use http::{Uri, header};
 use krake_kube_api::service::asked::Asked;
+use krake_model::Viewed as _;
 use krake_model::plain::app_of;
 use krake_node_catalog::catalog::{self, Catalog};
 use krake_node_catalog::records;
@@ -108,7 +109,7 @@ impl Runs {
 
     /// Notes that a user's Helm has written a definition.
     pub(super) fn note(&self, user: &str, definition: &str, written: &Value) {
-        let mark = |key: &str| written["metadata"]["annotations"][key].as_str();
+        let mark = |key: &str| written.view().annotation(key);
         let marks = mark(RELEASE_NAMESPACE).zip(mark(RELEASE_NAME));
         let release = marks.and_then(|(namespace, name)| Release::new(namespace, name));
         let write = Write {

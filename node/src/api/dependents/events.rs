@@ -6,7 +6,7 @@ use std::time::Instant;
 use futures::future::join_all;
 use krake_kube_api::service::asked::Asked;
 use krake_kube_api::{Freshness, Scope, Service, Store as _};
-use krake_model::{AppKey, NodeId, plain};
+use krake_model::{AppKey, NodeId, Viewed as _, plain};
 use krake_node_catalog::kinds;
 use krake_node_site::dependents::Origin;
 use krake_workload::list;
@@ -33,10 +33,7 @@ fn kind_of<'a>(shared: &Shared, asked: &'a Asked, app: &AppKey) -> Option<&'a st
     selected("kind").or_else(|| {
         let catalog = &shared.parts.federation.catalog;
         let app = catalog.read(&krake_node_catalog::records::app_key(app));
-        let is_other = |uid: &str| {
-            app.as_ref()
-                .is_some_and(|(app, _)| app["metadata"]["uid"] != uid)
-        };
+        let is_other = |uid: &str| app.as_ref().is_some_and(|(app, _)| app.view().uid() != uid);
         (app.is_none() || selected("uid").is_some_and(is_other)).then_some("Pod")
     })
 }

@@ -20,6 +20,7 @@ use krake_kube_api::service::asked::Hide;
 use krake_kube_api::service::body::{delete_options_of, parse_body, read_bytes};
 use krake_kube_api::store::{revision_of, set_revision};
 use krake_kube_api::{ApiError, Cause, Freshness, Store as _};
+use krake_model::Viewed as _;
 use krake_node_catalog::kinds::access::QUOTAS;
 use krake_node_catalog::{formats, volumes};
 use krake_node_objects::store::write_error;
@@ -38,10 +39,6 @@ const SIZE: &str = "/spec/resources/requests/storage";
 /// The annotation that `kubectl apply` writes with each change.
 const APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
-fn text<'a>(object: &'a Value, field: &str) -> &'a str {
-    object["metadata"][field].as_str().unwrap_or_default()
-}
-
 async fn json_of(answer: Response) -> Option<Value> {
     let bytes = axum::body::to_bytes(answer.into_body(), ANSWER_BYTES_MAX).await;
     serde_json::from_slice(&bytes.ok()?).ok()
@@ -52,9 +49,10 @@ fn deletion_of(options: &Value, object: &Value) -> Result<Order, ApiError> {
     let kind = object["kind"].as_str().unwrap_or_default();
     for field in ["uid", "resourceVersion"] {
         let wanted = options["preconditions"][field].as_str();
-        if wanted.is_some_and(|wanted| wanted != text(object, field)) {
-            let message = format!("Precondition failed: {field} is {}", text(object, field));
-            return Err(ApiError::conflict(message).about("", kind, text(object, "name")));
+        let found = object["metadata"][field].as_str().unwrap_or_default();
+        if wanted.is_some_and(|wanted| wanted != found) {
+            let message = format!("Precondition failed: {field} is {found}");
+            return Err(ApiError::conflict(message).about("", kind, object.view().name()));
         }
     }
     if kind == "Job"
@@ -67,7 +65,7 @@ fn deletion_of(options: &Value, object: &Value) -> Result<Order, ApiError> {
     // As in Kubernetes, a negative time means one second.
     let seconds = |given: i64| u32::try_from(given.min(u32::MAX.into())).unwrap_or(1);
     Ok(Order {
-        uid: text(object, "uid").to_owned(),
+        uid: object.view().uid().to_owned(),
         grace_seconds: options["gracePeriodSeconds"].as_i64().map(seconds),
         dry_run: options["dryRun"].get(0).is_some(),
         storage: None,
@@ -263,7 +261,7 @@ impl Call<'_> {
             }
         }
         let is_sealed = self.admitted.caller.holding().is_some();
-        let deleted = self.send(origin, text(object, "name"), &order).await?;
+        let deleted = self.send(origin, object.view().name(), &order).await?;
         if self.mirror.of == DependentKind::Claim && !order.dry_run && !is_sealed {
             // If this fails, the site notices by itself within half a minute.
             let _ = volumes::note_deletion(&federation.catalog, self.names().0, &order.uid).await;
@@ -288,9 +286,9 @@ impl Call<'_> {
         let warnings = self.refresh().await;
         let listed = self.mirror.objects(Some(self.names().0)).await;
         let selected = listed.iter().filter(|pod| fields.matches(pod));
-        let names = BTreeSet::from_iter(selected.map(|pod| text(pod, "name").to_owned()));
+        let names = BTreeSet::from_iter(selected.map(|pod| pod.view().name().to_owned()));
         let before = request.extensions().get::<Hide>().cloned();
-        let hide = move |pod: &Value| match names.contains(text(pod, "name")) {
+        let hide = move |pod: &Value| match names.contains(pod.view().name()) {
             true => before.as_ref().and_then(|Hide(hide)| hide(pod)),
             false => Some(Value::Null),
         };
@@ -373,7 +371,7 @@ impl Call<'_> {
                 )))?;
             }
             let order = Order {
-                uid: text(&claim, "uid").to_owned(),
+                uid: claim.view().uid().to_owned(),
                 grace_seconds: None,
                 dry_run: self.asked.is_dry_run,
                 storage: size,

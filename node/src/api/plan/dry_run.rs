@@ -8,7 +8,7 @@ use krake_access::rbac::Wanted;
 use krake_kube_api::service::body;
 use krake_kube_api::{AdmitAll, ApiError, Cause, MemoryStore, Service};
 use krake_kube_kinds::object::text;
-use krake_model::AppKey;
+use krake_model::{AppKey, Viewed as _};
 use krake_node_catalog::kinds::{self, GROUP};
 use krake_node_objects::access::Caller;
 use krake_node_objects::admission::rbac::reading_secrets;
@@ -37,7 +37,8 @@ fn hidden(stored: Value, planned: &Value) -> Value {
         .pointer_mut("/spec/source/manifests")
         .and_then(Value::as_array_mut);
     for old in manifests.into_iter().flatten() {
-        let new = kinds::manifests_of(planned)
+        let new = planned
+            .manifests()
             .iter()
             .find(|new| title(new) == title(old));
         if let (Some(new), Some(Value::Object(spec))) = (new, old.get_mut("spec")) {
@@ -90,7 +91,7 @@ pub(super) async fn admitted(
         // The warnings about a change would tell whether a guessed value is the stored one.
         stored = stored.map(|one| hidden(one, &object));
     }
-    if stored.as_ref().is_some_and(krake_plain::is_deleted) {
+    if stored.as_ref().is_some_and(|it| it.view().is_deleted()) {
         let why = format!("{app} is being deleted, so an applied change would be lost");
         return Err(ProblemJson::new(
             StatusCode::CONFLICT,

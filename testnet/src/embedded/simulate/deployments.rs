@@ -282,7 +282,7 @@ pub(crate) fn step(view: &View, key: &Key, deployment: &Value, clock: &Clock) ->
 }
 
 fn is_paused(deployment: &Value) -> bool {
-    deployment.pointer("/spec/paused").and_then(Value::as_bool) == Some(true)
+    deployment["spec"]["paused"].as_bool() == Some(true)
 }
 
 fn changes(view: &View, rollout: &Rollout<'_>) -> Vec<Write> {

@@ -37,7 +37,7 @@ pub(crate) fn step(view: &View, key: &Key, job: &Arc<Value>, clock: &Clock) -> O
         None => i64::MAX,
     };
     let limit = number(job, "/spec/backoffLimit").unwrap_or(6);
-    let suspended = job.pointer("/spec/suspend").and_then(Value::as_bool) == Some(true);
+    let suspended = job["spec"]["suspend"].as_bool() == Some(true);
     let done = left <= 0;
     let broken = failed > limit;
     let deadline = deadline(job, clock).filter(|_| !suspended);

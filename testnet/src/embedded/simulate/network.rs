@@ -10,7 +10,7 @@ use super::{Outcome, Write};
 
 /// One step of a `Service`.
 pub(crate) fn endpoints(view: &View, service: &Value) -> Outcome {
-    let selector = service.pointer("/spec/selector").and_then(Value::as_object);
+    let selector = service["spec"]["selector"].as_object();
     let Some(selector) = selector.filter(|selector| !selector.is_empty()) else {
         return Outcome::default();
     };

@@ -187,14 +187,14 @@ fn common_refusal(
     pod: &Value,
     wanted: &Resources,
 ) -> Option<&'static str> {
-    let is_cordoned = node.pointer("/spec/unschedulable").and_then(Value::as_bool) == Some(true);
+    let is_cordoned = node["spec"]["unschedulable"].as_bool() == Some(true);
     if is_cordoned {
         return Some("node(s) were unschedulable");
     }
     if !is_true(node, "Ready") {
         return Some("node(s) were not ready");
     }
-    let selector = pod.pointer("/spec/nodeSelector").and_then(Value::as_object);
+    let selector = pod["spec"]["nodeSelector"].as_object();
     let selected = selector
         .into_iter()
         .flatten()

@@ -313,9 +313,7 @@ fn pinned(set: &Value, template: &Value, node: &str, revision: &str) -> Value {
 pub(crate) fn daemon_set(view: &View, key: &Key, set: &Value) -> Outcome {
     let template = set.pointer("/spec/template").cloned().unwrap_or_default();
     let revision = short_hash(&template);
-    let selector = template
-        .pointer("/spec/nodeSelector")
-        .and_then(Value::as_object);
+    let selector = template["spec"]["nodeSelector"].as_object();
     let nodes: Vec<&str> = view
         .all(&resource("", "nodes"))
         .filter(|(_, node)| {

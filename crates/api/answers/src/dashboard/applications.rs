@@ -9,7 +9,7 @@ use krake_model::condition::ConditionType::{
 };
 use krake_model::condition::Reason;
 use krake_model::decision::Target;
-use krake_model::{AppKey, GroupId, Revision, Timestamp};
+use krake_model::{AppKey, GroupId, Revision, Timestamp, Viewed as _};
 use krake_workload::data::deletion::data_of;
 use krake_workload::data::follows;
 use krake_workload::needs::stays_at_drained_site;
@@ -279,7 +279,7 @@ impl Applications {
 
     /// The finding for a drained Site at which applications stay.
     pub(super) fn staying_at(&self, scope: &Scope, site: &Value) -> Option<Finding> {
-        let name = site["metadata"]["name"].as_str()?;
+        let name = site.view().try_name()?;
         let there = self
             .visible(scope)
             .filter(|(_, app)| app.resident.runs_at(|site| site == name));

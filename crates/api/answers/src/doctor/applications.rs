@@ -1,11 +1,10 @@
 //! Applications that lack their data, or that a drained site still runs.
 
-use krake_model::AppKey;
 use krake_model::command::Action;
 use krake_model::condition::{ConditionType, Reason};
 use krake_model::loss::looks_lost;
+use krake_model::{AppKey, Viewed as _};
 use krake_workload::jobs::Progress;
-use krake_workload::list;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -20,9 +19,7 @@ fn items<'a>(app: &'a Value, field: &str) -> impl Iterator<Item = &'a Value> {
 }
 
 pub(crate) fn name_of(app: &Value) -> Option<AppKey> {
-    let metadata = &app["metadata"];
-    let (namespace, name) = (metadata["namespace"].as_str()?, metadata["name"].as_str()?);
-    Some(AppKey::new(namespace, name))
+    Some(app.app_view().key()).filter(|key| !key.name.is_empty() && !key.namespace.is_empty())
 }
 
 /// The finding for an Application that has started without its data, or waits for it.
@@ -79,7 +76,7 @@ pub(crate) fn of_transfers(app: &Value) -> Vec<Finding> {
                 match captured.map(|at| at.to_seconds_string()).filter(|_| app["status"]["phase"] == "Lost") {
                     Some(at) => format!("wait for its site, or start with the data from {at}: {use_standby}"),
                     None if has_reason(Reason::NoStandby) => "a loss of its site would cost all of its data. Fix that cause; `krakectl site uncordon SITE` opens a cordoned or drained site: see docs/databases.md".to_owned(),
-                    None if app["status"]["standby"]["hasCrashed"] == true => format!("the standby may be the only intact copy. If the data is damaged, restore it: {use_standby}"),
+                    None if app.app_view().has_crashed() => format!("the standby may be the only intact copy. If the data is damaged, restore it: {use_standby}"),
                     None => "a loss of its site may cost more than standby.maxLoss: see docs/databases.md".to_owned(),
                 },
             );
@@ -121,10 +118,9 @@ pub fn of_mover(app: &Value) -> Option<Finding> {
 /// Whether an Application runs nothing and will start nothing: its Jobs have ended or are
 /// suspended, or it only keeps the policy of an uninstalled namespace.
 pub fn is_at_rest(app: &Value) -> bool {
-    let source = &app["spec"]["source"];
-    let manifests = list(source, "manifests");
+    let manifests = app.manifests();
     let status = Deserialize::deserialize(&app["status"]).unwrap_or_default();
-    source["namespace"].is_object() && manifests.is_empty()
+    app.app_view().is_composed() && manifests.is_empty()
         || ConditionType::Ready
             .of(app)
             .is_some_and(|ready| ready["reason"] == Reason::Completed)
@@ -134,14 +130,12 @@ pub fn is_at_rest(app: &Value) -> bool {
 
 /// The finding for a drained Site that still runs some of these Applications.
 pub fn of_drained<'a>(site: &Value, apps: impl IntoIterator<Item = &'a Value>) -> Option<Finding> {
-    let name = site["metadata"]["name"].as_str()?;
+    let name = site.view().try_name()?;
     if site["spec"]["draining"] != true {
         return None;
     }
-    let stays = |app: &&Value| {
-        items(app, "copies").any(|copy| copy["site"] == name && copy["role"] == "active")
-            && !is_at_rest(app)
-    };
+    let stays =
+        |app: &&Value| app.app_view().active().any(|copy| copy.site() == name) && !is_at_rest(app);
     let names = apps.into_iter().filter(stays).filter_map(name_of);
     of_staying(name, &Vec::from_iter(names.filter(|key| !key.is_job())))
 }

@@ -98,7 +98,7 @@ impl Rules<'_> {
         let help = advice.unique().join("; ");
         self.report(
             state,
-            &format!("{what}: {}", described(&shown)),
+            (what, &format!(": {}", described(&shown))),
             help,
             since,
         );
@@ -139,7 +139,7 @@ impl Rules<'_> {
             );
             self.report(
                 Degraded,
-                &format!("is not published: {message}"),
+                ("is not published", &format!(": {message}")),
                 help,
                 since,
             );
@@ -158,6 +158,6 @@ impl Rules<'_> {
             false => (Degraded, "lacks a gateway"),
         };
         let help = "start that gateway: its site's operator runs `krake-node gateway`".to_owned();
-        self.report(state, &format!("{what}: {message}"), help, since);
+        self.report(state, (what, &format!(": {message}")), help, since);
     }
 }

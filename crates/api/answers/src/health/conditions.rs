@@ -1,12 +1,12 @@
 //! What each condition means for health. The matches have no wildcard, so that a new type or reason
 //! does not compile without a rule.
 
-use krake_model::Timestamp;
 use krake_model::application::{Condition, CopyRole};
 use krake_model::cause::WarningKind;
 use krake_model::command::Action;
 use krake_model::condition::{ConditionType, Reason};
 use krake_model::keys::SUMMARY;
+use krake_model::{Timestamp, Viewed as _};
 use krake_workload::data::Claims;
 use krake_workload::jobs::Progress;
 use krake_workload::pods::pods_of;
@@ -31,12 +31,13 @@ impl Rules<'_> {
         self.found
             .extend(of_data(app).map(|one| (if has_started { Degraded } else { Down }, one)));
         let ready = status.condition(&ConditionType::Ready);
-        if !app["metadata"]["deletionTimestamp"].is_null() {
+        if app.view().is_deleted() {
             return self.deletion(ready.map_or("", |one| &one.message));
         }
         self.failed_jobs();
-        let is_empty =
-            self.is_composed() && self.manifests.is_empty() && !status.conditions.is_empty();
+        let is_empty = self.app.app_view().is_composed()
+            && self.manifests.is_empty()
+            && !status.conditions.is_empty();
         let rests =
             is_empty || self.batch.is_some_and(Progress::has_ended) && !self.has_open_hook();
         if !rests || self.holds_after_crash() {
@@ -111,7 +112,7 @@ impl Rules<'_> {
             // Only a later version knows which status is the good one.
             | (Unknown(_), _) => return,
         };
-        self.report(Degraded, &format!("{what}: {}", one.message), help, since);
+        self.report(Degraded, (what, &format!(": {}", one.message)), help, since);
     }
 
     fn readiness(&mut self, ready: &Condition) {
@@ -123,7 +124,7 @@ impl Rules<'_> {
             Unplaceable => self.without_site(message, since),
             Refused => {
                 let help = "correct the workload, or ask the site's operator to admit it".to_owned();
-                self.report(Down, &format!("is down: {message}"), help, since);
+                self.report(Down, ("is down", &format!(": {message}")), help, since);
             }
             Running | Completed | Pending | Progressing | Reason::Degraded | Failed | Lost | NotApplied | RollingOut | RolledBack | Paused | Unknown(_)
             // Only other conditions have these.
@@ -145,7 +146,7 @@ impl Rules<'_> {
             }
         });
         let has_pods = |one| pods_of(one).is_ok_and(|pods| pods.is_some_and(|pods| pods.count > 0));
-        let has_none = &format!("{HAS_NO_SITE}: {message}");
+        let has_none = (HAS_NO_SITE, &*format!(": {message}"));
         if self.status.no_site_admits {
             self.report(
                 Degraded,
@@ -160,7 +161,7 @@ impl Rules<'_> {
         } else if outage::is_service(self.manifests) {
             self.report(
                 Down,
-                &format!("is down, because it {has_none}"),
+                (&format!("is down, because it {HAS_NO_SITE}"), has_none.1),
                 smaller,
                 since,
             );
@@ -204,7 +205,7 @@ impl Rules<'_> {
             let help = "remove the Role, or ask the site's operator to allow it: see docs/kubectl.md#roles";
             self.report(
                 Degraded,
-                &format!("lacks permissions: {}", one.message),
+                ("lacks permissions", &format!(": {}", one.message)),
                 help.to_owned(),
                 None,
             );
@@ -232,11 +233,16 @@ impl Rules<'_> {
                 ),
             };
             let repeats = (namespace.clone(), HAS_NO_SITE.to_owned());
-            let finding = self.report(Degraded, &format!("has {what}: Job/{job}"), help, None);
+            let finding = self.report(
+                Degraded,
+                (&format!("has {what}"), &format!(": Job/{job}")),
+                help,
+                None,
+            );
             finding.repeats = is_barred.then_some(repeats);
         }
         let failed = &self.status.failed_jobs;
-        if failed.is_empty() || self.is_composed() && self.batch.is_none() {
+        if failed.is_empty() || self.app.app_view().is_composed() && self.batch.is_none() {
             return;
         }
         if let Some(job) = self
@@ -250,7 +256,7 @@ impl Rules<'_> {
             );
             self.report(
                 Degraded,
-                &format!("has a failed Job: {}", title(job)),
+                ("has a failed Job", &format!(": {}", title(job))),
                 help,
                 None,
             );
@@ -266,7 +272,7 @@ impl Rules<'_> {
             );
             self.report(
                 Degraded,
-                &format!("is not deleted yet: {message}"),
+                ("is not deleted yet", &format!(": {message}")),
                 help,
                 since,
             )

@@ -60,25 +60,26 @@ impl<'a> Rules<'a> {
             true => format!("the cluster of {}", one.site),
             false => one.site.clone(),
         };
-        let (state, what) = match (silent.first(), lost) {
-            _ if !self.view.is_current(&self.key) => (
+        let unknown = |why: &str| {
+            (
                 Unknown,
-                "is in an unknown state: its shard has no quorum".to_owned(),
-            ),
+                "is in an unknown state".to_owned(),
+                format!(": {why}"),
+            )
+        };
+        let (state, what, detail) = match (silent.first(), lost) {
+            _ if !self.view.is_current(&self.key) => unknown("its shard has no quorum"),
             (None, _) => return false,
-            (Some(one), _) if !live.is_empty() => (
-                Degraded,
-                format!("has a copy at {}, which is silent", subject(one)),
-            ),
-            (Some(_), Some(lost)) => (Unknown, format!("is in an unknown state: {}", lost.message)),
-            (Some(one), None) => (
-                Unknown,
-                format!("is in an unknown state: {} is silent", subject(one)),
-            ),
+            (Some(one), _) if !live.is_empty() => {
+                let what = format!("has a copy at {}, which is silent", subject(one));
+                (Degraded, what, String::new())
+            }
+            (Some(_), Some(lost)) => unknown(&lost.message),
+            (Some(one), None) => unknown(&format!("{} is silent", subject(one))),
         };
         let help =
             "`krakectl doctor` says which sites are silent, and how to bring them back".to_owned();
-        let finding = self.report(state, &what, help, None);
+        let finding = self.report(state, (&what, &detail), help, None);
         finding.is_symptom = true;
         finding.sites = silent.iter().map(|one| one.site.clone()).collect();
         finding.severity = lost.map_or(Severity::Minor, |_| Severity::Critical);
@@ -229,7 +230,7 @@ impl<'a> Rules<'a> {
                 format!("; {name} has no ready pod")
             };
             if !self.is_down() {
-                self.report(Down, &format!("is down{detail}{more}"), help, since)
+                self.report(Down, ("is down", &format!("{detail}{more}")), help, since)
                     .sites
                     .extend(worst.map(|one| one.site.clone()));
             }
@@ -276,7 +277,7 @@ impl<'a> Rules<'a> {
             || has_crashed && !is_named
             || !awaits_jobs && (has_broken || self.is_late(since))
         {
-            self.report(Degraded, &format!("is not ready{detail}"), help, since)
+            self.report(Degraded, ("is not ready", &detail), help, since)
                 .sites
                 .extend(worst.map(|one| one.site.clone()));
         } else if !is_as_planned || outage.is_some() {

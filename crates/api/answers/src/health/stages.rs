@@ -23,17 +23,16 @@ impl Rules<'_> {
             return;
         };
         let (from, to) = (&transfer.from, &transfer.to);
-        let (what, help) = match (transfer.stage, &transfer.message) {
+        let (what, detail, help) = match (transfer.stage, &transfer.message) {
             (Stage::Fencing, _) => (
-                format!(
-                    "is down before the start from its standby: {}",
-                    activity(transfer)
-                ),
+                "is down before the start from its standby",
+                format!(": {}", activity(transfer)),
                 "it starts when its old pods cannot write any more: see docs/databases.md"
                     .to_owned(),
             ),
             (Stage::Committed, Some(message)) => (
-                format!("is down until its data is handed over at {message}"),
+                "is down until its data is handed over",
+                format!(" at {message}"),
                 match self.view.silent.contains(from) {
                     true => format!(
                         "{to} has all of the data. In a sealed namespace, start the node of {from}, or see docs/trust.md#a-move-waits-for-its-handover"
@@ -53,7 +52,7 @@ impl Rules<'_> {
         let since = conditions.into_iter().chain([arrived.map(|one| one.since)]);
         let since = since.max().flatten();
         if self.has_lasted(since, STAGE_TIME) {
-            self.report(Down, &what, help, since);
+            self.report(Down, (what, &detail), help, since);
         } else {
             self.progresses(&activity(transfer));
         }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use krake_model::AppView;
+use krake_model::Viewed as _;
 use krake_model::keys::{GENERATION, JOB_LABEL, REFUSED, START_NOW};
 use krake_model::plain::app_of_job;
 use krake_workload::shipped::manifest_of;
@@ -9,7 +11,7 @@ use krake_workload::{list, title};
 use serde_json::{Value, json};
 
 use super::uses;
-use crate::{bundle, manifests_of};
+use crate::bundle;
 
 /// The fields of a policy that are about several sites or about volumes.
 const NOT_INHERITED: [(&str, &[&str]); 3] = [
@@ -36,9 +38,8 @@ pub struct Inheritance {
 
 /// The site of an Application's active copy, and whether that site answers.
 pub fn active_site(application: &Value) -> Option<(&str, bool)> {
-    let mut copies = list(&application["status"], "copies").iter();
-    let active = copies.find(|one| one["role"] == "active")?;
-    Some((active["site"].as_str()?, active["state"] != "Unknown"))
+    let active = application.app_view().active().next()?;
+    Some((active.site(), !active.is_silent()))
 }
 
 impl Inheritance {
@@ -57,16 +58,17 @@ impl Inheritance {
         }
         // The namespace got this mode after the Job was created. Without a failover, the Job does
         // not run twice either.
-        if spec["failover"]["mode"] == "exclusive" {
+        if AppView::of_spec(&spec).is_exclusive() {
             spec["failover"]["mode"] = "never".into();
         }
-        let has_services = manifests_of(application)
+        let has_services = application
+            .manifests()
             .iter()
             .any(|one| one["kind"] == "Service");
         let home = active_site(application).filter(|_| has_services);
         Self {
             spec,
-            starts_now: application["metadata"]["annotations"][START_NOW] == "true",
+            starts_now: application.view().is_marked(START_NOW),
             home: home.map(|(site, _)| site.to_owned()),
             resolving: None,
         }

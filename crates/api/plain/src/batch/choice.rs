@@ -2,11 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use krake_model::Resources;
+use krake_model::application::FailoverMode;
 use krake_model::keys::WITH_NAMESPACE;
+use krake_model::{AppView, Resources, Viewed as _};
 use krake_workload::custom::{group_of, is_optional, qualified_kind};
 use krake_workload::data::mounted_by;
 use krake_workload::hooks::HOOK;
+use krake_workload::jobs::JobKind;
 use krake_workload::jobs::JobSettings;
 use krake_workload::needs::has_data;
 use krake_workload::pods::pods_of;
@@ -142,12 +144,12 @@ impl<'a> Chooser<'a> {
     pub fn new(objects: &'a [Value], rights: &'a [Value], spec: &Value, mut home: Home) -> Self {
         let sent = || objects.iter().filter(|one| bundle::is_sent(one));
         let of_kind = |kind: &'static str| sent().filter(move |one| qualified_kind(one) == kind);
-        let sites = &spec["placement"]["sites"];
+
         let policy = [
             (!list(spec, "overrides").is_empty(), "overrides"),
-            (!sites.is_null() && *sites != 1, "several sites"),
+            (AppView::of_spec(spec).is_at_several(), "several sites"),
             (
-                spec["failover"]["mode"] == "exclusive",
+                AppView::of_spec(spec).is_exclusive(),
                 "the failover mode exclusive",
             ),
         ];
@@ -193,7 +195,7 @@ impl<'a> Chooser<'a> {
             let has = |(key, value): (&String, &Value)| {
                 // A cluster adds these labels to the pods.
                 template["metadata"]["labels"][key] == *value
-                    || key.ends_with("job-name") && job["metadata"]["name"] == *value
+                    || key.ends_with("job-name") && job.view().name() == *value
             };
             selector.is_some_and(|all| !all.is_empty() && all.iter().all(has))
         };
@@ -250,9 +252,11 @@ fn size(object: &Value) -> usize {
 pub fn yield_to_others(objects: &mut Vec<Value>, application: &Value) -> bool {
     let spec = &application["spec"];
     // A site that is only cut off may still run the Jobs of an application that waits for it.
-    let may_leave = || match spec["failover"]["mode"].as_str() {
-        Some(mode) => mode != "never",
-        None => !has_data(application) || spec["migration"]["enabled"] == true,
+    let may_leave = || match AppView::of_spec(spec).failover_mode() {
+        Ok(None) => {
+            !has_data(application) || matches!(AppView::of_spec(spec).migrates(), Ok(Some(true)))
+        }
+        mode => !matches!(mode, Ok(Some(FailoverMode::Never))),
     };
     let is_homeless = active_site(application).is_none_or(|(_, answers)| !answers && may_leave());
     if !is_homeless || !spec["placement"]["sites"].is_null() {
@@ -261,7 +265,7 @@ pub fn yield_to_others(objects: &mut Vec<Value>, application: &Value) -> bool {
     let is_open =
         |one: &Value| Placed::of(one).is_some() && bundle::is_sent(one) && !has_ended(one);
     let is_workload = |one: &Value| {
-        one["kind"] != "Job" && bundle::is_sent(one) && starts_namespace(&manifest_of(one))
+        !JobKind::Job.is(one) && bundle::is_sent(one) && starts_namespace(&manifest_of(one))
     };
     let size = |job: &&Value| {
         let each = Requests::of(&job["spec"]["template"]["spec"], &Value::Null);
@@ -293,12 +297,7 @@ pub fn leave_out(
     is_within_quota: impl Fn(&[Value]) -> bool,
 ) -> bool {
     let sent = BTreeSet::from_iter(before.iter().filter_map(|one| Some(origin(one)?.0)));
-    let uid = |one: &Value| {
-        one["metadata"]["uid"]
-            .as_str()
-            .unwrap_or_default()
-            .to_owned()
-    };
+    let uid = |one: &Value| one.view().uid().to_owned();
     let is_noted = |one: &Value| Placed::of(one).is_some() && bundle::is_sent(one);
     let is_new = |one: &Value| is_noted(one) && !sent.contains(&*uid(one));
     objects.retain(|one| !(is_new(one) && has_ended(one)));

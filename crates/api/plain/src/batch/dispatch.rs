@@ -6,13 +6,12 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use krake_model::Viewed as _;
 use krake_model::keys::{DURATION, FINISH_WITHIN};
+use krake_workload::digest;
 use krake_workload::jobs::{JobSettings, Progress};
 use krake_workload::shipped::{has_ended, origin};
-use krake_workload::{digest, list};
 use serde_json::{Value, json};
-
-use crate::{is_deleted, manifests_of};
 
 /// The Applications without a site that each class of Jobs has.
 pub const WAITING_OF_CLASS: usize = 16;
@@ -63,13 +62,10 @@ impl Job {
         }
         let timing = [FINISH_WITHIN, DURATION].map(|key| &annotations[key]);
         Self {
-            uid: job["metadata"]["uid"]
-                .as_str()
-                .unwrap_or_default()
-                .to_owned(),
+            uid: job.view().uid().to_owned(),
             turn: (Reverse(priority.unwrap_or(0)), created),
             class: digest(&json!([pod, spec["parallelism"], priority, timing])),
-            is_over: has_ended(job) || is_deleted(job),
+            is_over: has_ended(job) || job.view().is_deleted(),
             progress: Progress::of_plain(job),
         }
     }
@@ -91,16 +87,15 @@ pub struct Child {
 impl Child {
     /// Reads a stored Application.
     pub fn of(application: &Value) -> Self {
-        let job = manifests_of(application)
+        let job = application
+            .manifests()
             .iter()
-            .find(|one| one["kind"] == "Job");
+            .find(|one| krake_workload::jobs::JobKind::Job.is(one));
         let status = &application["status"];
         Self {
             job: job.and_then(origin).unwrap_or_default().0.to_owned(),
-            is_deleted: is_deleted(application),
-            is_placed: list(status, "copies")
-                .iter()
-                .any(|one| one["role"] == "active"),
+            is_deleted: application.view().is_deleted(),
+            is_placed: application.app_view().active().next().is_some(),
             is_barred: status["noSiteAdmits"] == true,
         }
     }
@@ -127,10 +122,7 @@ pub fn summary(jobs: &BTreeMap<&str, &Job>, children: &BTreeMap<&str, &Child>) -
         }
         _ => None,
     });
-    Some(format!(
-        "{progress:?}{}",
-        troubled.min().map(|(_, text)| text).unwrap_or_default()
-    ))
+    Some(progress.word().to_owned() + &troubled.min().unwrap_or_default().1)
 }
 
 /// Compares the Jobs of a namespace with their Applications. Both are listed by the Job's name.

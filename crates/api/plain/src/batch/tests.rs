@@ -1,8 +1,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use krake_model::Resources;
 use krake_model::keys::WITH_NAMESPACE;
+use krake_model::{Resources, Viewed as _};
 use krake_workload::jobs::Progress;
 use krake_workload::shipped::manifest_of;
 use krake_workload::title;
@@ -12,7 +12,7 @@ use super::child::{Inheritance, Shared, application};
 use super::choice::{Chooser, Free, Home, first, leave_out};
 use super::dispatch::{Child, Job, Plan, plan, summary};
 use super::*;
-use crate::{manifests_of, object};
+use crate::object;
 
 /// A Job of two cores, with further fields of its pod.
 fn job(name: &str, pod: Value) -> Value {
@@ -333,7 +333,7 @@ fn a_job_takes_along_what_it_uses_and_the_policy_of_its_namespace() {
     let mut new = application(&job, None, (&inherited, &shared));
     assert_eq!(new["metadata"]["name"], "job_a_1");
     assert_eq!(
-        Vec::from_iter(manifests_of(&new).iter().map(title)),
+        Vec::from_iter(new.manifests().iter().map(title)),
         [
             "ConfigMap/input",
             "Secret/pull",

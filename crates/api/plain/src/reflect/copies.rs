@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use krake_model::Viewed as _;
 use krake_model::application::CopyState;
 use krake_model::assignment::{AssignedCopy, ObjectReport};
 use krake_model::phase::Phase;
@@ -61,9 +62,9 @@ impl<'a> SiteCopy<'a> {
 
     /// The report about this object, and not about an earlier one of its name.
     pub(super) fn report(&self, object: &Value) -> Option<&'a ObjectReport> {
-        let (kind, name) = (qualified_kind(object), object["metadata"]["name"].as_str()?);
+        let (kind, name) = (qualified_kind(object), object.view().try_name()?);
         let report = self.objects?.get(&format!("{kind}/{name}"));
-        report.filter(|report| object["metadata"]["uid"] == report.uid)
+        report.filter(|report| object.view().uid() == report.uid)
     }
 }
 
@@ -79,7 +80,7 @@ pub(super) struct Seen<'a> {
 
 /// Whether a report is about the newest generation of an object.
 pub(super) fn is_current(report: &ObjectReport, object: &Value) -> bool {
-    report.generation == object["metadata"]["generation"].as_i64().unwrap_or(0)
+    report.generation == object.view().generation().unwrap_or(0)
 }
 
 /// The active copies count. During a move, an outgoing copy stands in for one that is not ready.

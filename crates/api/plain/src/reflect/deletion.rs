@@ -1,17 +1,12 @@
 //! When objects go: deleted ones after their sites have removed them, and Jobs after their time.
 
-use krake_model::Timestamp;
 use krake_model::application::CopyState;
-use krake_workload::list;
+use krake_model::{Timestamp, Viewed as _};
 use krake_workload::shipped::{has_ended, is_own_finalizer, is_protected, origin};
 use serde_json::Value;
 
 use super::Namespace;
 use super::copies::{SiteCopy, Standing};
-
-fn is_deleted(object: &Value) -> bool {
-    object["metadata"]["deletionTimestamp"].is_string()
-}
 
 /// Removes the finalizers of Krake and Kubernetes from a deleted object that no live site has any
 /// more. Returns whether it has no others.
@@ -22,9 +17,9 @@ pub(super) fn release(object: &mut Value, namespace: Namespace<'_>) -> bool {
         let may_get_it = !copy.has_newest && copy.state != CopyState::Failed;
         is_live && (may_get_it || copy.report(object).is_some())
     };
-    if !is_deleted(object)
+    if !object.view().is_deleted()
         || is_protected(object)
-        || shipped.any(|(uid, _)| object["metadata"]["uid"] == uid)
+        || shipped.any(|(uid, _)| object.view().uid() == uid)
         || namespace.copies.iter().any(may_have_it)
     {
         return false;
@@ -39,13 +34,10 @@ pub(super) fn release(object: &mut Value, namespace: Namespace<'_>) -> bool {
 /// When a Job with `ttlSecondsAfterFinished` is removed. A finalizer keeps it.
 pub(super) fn end_of_life(job: &Value) -> Option<Timestamp> {
     let seconds = job["spec"]["ttlSecondsAfterFinished"].as_i64()?;
-    if !has_ended(job) || !list(&job["metadata"], "finalizers").is_empty() {
+    if !has_ended(job) || !job.view().finalizers().is_empty() {
         return None;
     }
     let time = |one: &Value| serde_json::from_value(one["lastTransitionTime"].clone()).ok();
-    let ended: Timestamp = list(&job["status"], "conditions")
-        .iter()
-        .filter_map(time)
-        .max()?;
+    let ended: Timestamp = job.view().conditions().iter().filter_map(time).max()?;
     Some(ended.plus_millis(seconds.saturating_mul(1000)))
 }

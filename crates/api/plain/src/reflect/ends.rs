@@ -3,7 +3,7 @@
 //! The owner's record decides whether another site runs it again. The record and the object's status
 //! are two writes, and either can be lost with a leader.
 
-use krake_model::Timestamp;
+use krake_model::{Timestamp, Viewed as _};
 use krake_workload::digest;
 use krake_workload::jobs::Progress;
 use krake_workload::shipped::{has_ended, origin};
@@ -25,8 +25,7 @@ pub(super) fn show(
     if !matches!(kind(stored), "Job" | "Pod") || has_ended(stored) {
         return;
     }
-    let is_its =
-        |one: &&Value| origin(one).is_some_and(|(uid, _)| stored["metadata"]["uid"] == uid);
+    let is_its = |one: &&Value| origin(one).is_some_and(|(uid, _)| stored.view().uid() == uid);
     let Some(own) = namespace.manifests.iter().find(is_its).map(digest) else {
         return;
     };

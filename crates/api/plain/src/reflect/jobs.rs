@@ -1,7 +1,7 @@
 //! The site of a Job, and the status of a Job that no site reports on.
 
-use krake_model::Timestamp;
 use krake_model::keys::SITE;
+use krake_model::{Timestamp, Viewed as _};
 use krake_workload::jobs::{JobSettings, Progress};
 use krake_workload::shipped::has_ended;
 use serde_json::{Value, json};
@@ -13,7 +13,7 @@ use crate::batch::is_apart;
 
 /// Notes where a Job runs. After its end, that site keeps its pods.
 pub(super) fn show_site(job: &mut Value, stored: &Value, namespace: Namespace<'_>) {
-    if has_ended(stored) && stored["metadata"]["annotations"][SITE].is_string() {
+    if has_ended(stored) && stored.view().has(SITE) {
         return;
     }
     let having = |standing| {
@@ -40,7 +40,7 @@ pub(super) fn preemption(stored: &Value, job: &Value, namespace: Namespace<'_>) 
     let (site, copies) = (annotations[SITE].as_str()?, namespace.copies);
     let is_withdrawn =
         !copies.is_empty() && copies.iter().all(|one| one.standing == Standing::Ends);
-    let is_open = !has_ended(job) && !crate::is_deleted(stored);
+    let is_open = !has_ended(job) && !stored.view().is_deleted();
     (is_withdrawn && is_open && is_apart(stored) && JobSettings::of(stored).is_preemptible()).then(|| {
         format!("{site} has stopped it for a lost service, for a Job with a higher priority, or for its power limit; it waits again")
     })

@@ -1,10 +1,10 @@
 //! Shows a site's refusal on the object that it concerns.
 
-use krake_model::Timestamp;
 use krake_model::condition::{ConditionType, Reason};
 use krake_model::decision::{Candidate, Filter};
 use krake_model::keys::REFUSED;
 use krake_model::legacy::{self, Blame, SERVED_ELSEWHERE};
+use krake_model::{Timestamp, Viewed as _};
 use krake_workload::custom::is_optional;
 use krake_workload::needs::kind_of;
 use krake_workload::shipped::{is_refused, origin};
@@ -28,7 +28,7 @@ const WITHOUT_CONDITIONS: [&str; 6] = [
 
 /// Notes or removes the refusal of an object. Returns it if it is new.
 pub(super) fn show(object: &mut Value, namespace: Namespace<'_>, now: Timestamp) -> Option<String> {
-    let is_its = |one: &Value| origin(one).is_some_and(|(uid, _)| object["metadata"]["uid"] == uid);
+    let is_its = |one: &Value| origin(one).is_some_and(|(uid, _)| object.view().uid() == uid);
     if (namespace.manifests.iter()).any(|one| is_optional(one) && is_its(one)) {
         // Only an event shows it: clients would count a stalled object as failed.
         return note(object, None, now);
@@ -92,7 +92,7 @@ fn by_all(object: &Value, sites: &[Candidate]) -> Option<String> {
 }
 
 fn note(object: &mut Value, why: Option<String>, now: Timestamp) -> Option<String> {
-    let is_new = object["metadata"]["annotations"][REFUSED].as_str() != why.as_deref();
+    let is_new = object.view().annotation(REFUSED) != why.as_deref();
     annotate(object, REFUSED, why.clone());
     let old = ConditionType::Stalled.of(object);
     match &why {

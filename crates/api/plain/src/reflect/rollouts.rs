@@ -1,6 +1,7 @@
 //! The history of rollouts, as clients look for it: ReplicaSets of Deployments, and
 //! ControllerRevisions of StatefulSets and DaemonSets. No site gets these objects.
 
+use krake_model::Viewed as _;
 use krake_model::keys::REFUSED;
 use krake_workload::digest;
 use krake_workload::history::REVISIONS_MAX;
@@ -14,7 +15,7 @@ use super::{Changes, annotate, kind};
 pub(crate) const HASH: &str = "pod-template-hash";
 
 pub(crate) fn revision_of(derived: &Value) -> u64 {
-    let noted = derived["metadata"]["annotations"][REVISION].as_str();
+    let noted = derived.view().annotation(REVISION);
     let noted = noted.and_then(|text| text.parse().ok());
     noted.unwrap_or_else(|| number(derived, "revision"))
 }
@@ -35,15 +36,10 @@ pub(super) fn keep(owner: &mut Value, mut history: Vec<&Value>, changes: &mut Ch
         owner["spec"]["template"]
     ]));
     let hash = &hash[..10];
-    let name = format!(
-        "{:.242}-{hash}",
-        owner["metadata"]["name"].as_str().unwrap_or_default()
-    );
+    let name = format!("{:.242}-{hash}", owner.view().name());
     history.sort_by_key(|one| std::cmp::Reverse(revision_of(one)));
     let last = history.first().map_or(0, |one| revision_of(one));
-    let place = history
-        .iter()
-        .position(|one| one["metadata"]["name"] == name);
+    let place = history.iter().position(|one| one.view().name() == name);
     let revision = if place == Some(0) { last } else { last + 1 };
     let stored = place.map(|place| history.remove(place));
     let (new_pods, old_pods) = pods(owner);

@@ -1,5 +1,6 @@
 //! Whether the volumes of an application can be copied to another site, and how large they are.
 
+use krake_model::Viewed as _;
 use krake_model::resources::parse_quantity;
 use serde_json::Value;
 
@@ -34,7 +35,7 @@ pub fn obstacle_in(manifest: &Value) -> Option<String> {
 }
 
 fn name_of(claim: &Value) -> impl std::fmt::Display {
-    let name = claim["metadata"]["name"].as_str().unwrap_or_default();
+    let name = claim.view().name();
     name.escape_debug()
 }
 

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use krake_model::Viewed as _;
 use krake_model::keys::KEEP_VOLUMES;
 use serde::Serialize;
 use serde_json::Value;
@@ -34,7 +35,7 @@ pub struct Data {
 /// The data of an Application. Its site may not have reported all of it yet, so the manifests
 /// count, too. Claims that they only name belong to others.
 pub fn data_of(app: &Value) -> Vec<Data> {
-    let manifests = list(&app["spec"]["source"], "manifests");
+    let manifests = app.manifests();
     let named = Claims::of(manifests).named;
     let reported = list(&app["status"], "claims").iter();
     let reported = reported.filter_map(Value::as_str).map(str::to_owned);
@@ -54,7 +55,7 @@ pub fn data_of(app: &Value) -> Vec<Data> {
     for manifest in manifests {
         add_claims(&mut claims, manifest);
     }
-    let keeps_all = app["metadata"]["annotations"][KEEP_VOLUMES] == "true";
+    let keeps_all = app.view().is_marked(KEEP_VOLUMES);
     let claims = claims.into_iter();
     let claims = claims.map(|(name, outlasts)| (Medium::Claim, name, outlasts));
     let data = |(medium, name, outlasts)| Data {
@@ -68,7 +69,7 @@ pub fn data_of(app: &Value) -> Vec<Data> {
 /// Notes the claims that a manifest creates, and whether Helm or Kubernetes would keep them.
 fn add_claims(claims: &mut BTreeMap<String, bool>, manifest: &Value) {
     let is_kept_by_helm = |claim: &Value| claim["metadata"]["annotations"][HELM_POLICY] == "keep";
-    if let Some(name) = manifest["metadata"]["name"].as_str()
+    if let Some(name) = manifest.view().try_name()
         && manifest["kind"] == CLAIM
     {
         claims.insert(name.to_owned(), is_kept_by_helm(manifest));

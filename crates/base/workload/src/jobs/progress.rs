@@ -1,5 +1,6 @@
 //! How far the Jobs of an application are, by its status.
 
+use krake_model::Viewed as _;
 use krake_model::application::{AppPhase, ApplicationStatus, CopyRole, CopyState};
 use krake_model::jobs::JobState;
 use krake_model::keys::SUMMARY;
@@ -8,7 +9,7 @@ use serde_json::Value;
 use super::{JobEnd, JobOutline, JobView, is_passive};
 use crate::needs::kind_of;
 use crate::shipped::is_shipped;
-use crate::{list, title};
+use crate::title;
 
 /// The state of a Job. Of several Jobs, the first state in this order counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,6 +25,15 @@ pub enum Progress {
     /// It has completed.
     Succeeded,
 }
+
+/// The stored word of each state.
+const WORDS: [(Progress, &str); 5] = [
+    (Progress::Running, "Running"),
+    (Progress::Waiting, "Waiting"),
+    (Progress::Failed, "Failed"),
+    (Progress::Suspended, "Suspended"),
+    (Progress::Succeeded, "Succeeded"),
+];
 
 impl Progress {
     /// The state of one Job. `is_current`: the status is about the spec that has this manifest.
@@ -45,13 +55,12 @@ impl Progress {
             (_, Some(JobState::Started), _) => Self::Running,
             (Some(open), ..) if open.ready > 0 => Self::Running,
             _ if !is_current || open.is_some() => Self::Waiting,
-            // A site does not say which hook has failed, except in its message.
+
             (.., Some(AppPhase::Degraded))
                 if job.is_hook
                     && active.clone().any(|one| {
-                        one.message
-                            .as_ref()
-                            .is_some_and(|text| text.contains(&format!("{name} ")))
+                        (one.message.as_ref())
+                            .is_some_and(|text| krake_model::legacy::blames(text, &name))
                     }) =>
             {
                 Self::Failed
@@ -99,21 +108,18 @@ impl Progress {
 
     /// Reads the annotation [`SUMMARY`] of an Application that has nothing else to run.
     pub fn of_summary(application: &Value) -> Option<(Self, Option<&str>)> {
-        let text = application["metadata"]["annotations"][SUMMARY].as_str();
-        let text = text.filter(|_| list(&application["spec"]["source"], "manifests").is_empty());
+        let text = application.view().annotation(SUMMARY);
+        let text = text.filter(|_| application.manifests().is_empty());
         let mut words = text?.split(' ');
         let word = words.next()?;
-        let all = [
-            Self::Running,
-            Self::Waiting,
-            Self::Failed,
-            Self::Suspended,
-            Self::Succeeded,
-        ];
-        Some((
-            all.into_iter().find(|one| format!("{one:?}") == word)?,
-            words.next(),
-        ))
+        let (progress, _) = WORDS.into_iter().find(|(_, known)| *known == word)?;
+        Some((progress, words.next()))
+    }
+
+    /// Its word in that annotation.
+    pub fn word(self) -> &'static str {
+        let found = WORDS.into_iter().find(|(progress, _)| *progress == self);
+        found.map_or("", |(_, word)| word)
     }
 
     /// Whether no pod will run any more.

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use krake_model::Timestamp;
 use krake_model::keys::{DURATION, FINISH_WITHIN};
+use krake_model::{Timestamp, Viewed as _};
 use serde_json::{Value, json};
 
 use super::{JobKind, JobView, is_batch, is_passive, next_run};
@@ -26,8 +26,7 @@ pub struct Timing {
 }
 
 fn is_annotated(object: &Value) -> bool {
-    let annotations = &object["metadata"]["annotations"];
-    !annotations[FINISH_WITHIN].is_null() || !annotations[DURATION].is_null()
+    object.view().has(FINISH_WITHIN) || object.view().has(DURATION)
 }
 
 /// For how long the pods of these manifests run, if all belong to Jobs with [`DURATION`].

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use krake_model::Viewed as _;
 use krake_model::keys::{
     DURATION, PREEMPTIBLE, PRIORITY, RUN_ONCE, STOPPED, WAITING, WITH_NAMESPACE,
 };
@@ -61,6 +62,11 @@ impl JobKind {
     pub fn named(api_version: &str, name: &str) -> Option<Self> {
         let mut all = Self::ALL.into_iter();
         all.find(|kind| (kind.row().name, kind.row().api_version) == (name, api_version))
+    }
+
+    /// Its name, such as `Job`.
+    pub const fn name(self) -> &'static str {
+        self.row().name
     }
 
     /// Whether an object is of this kind.
@@ -140,7 +146,7 @@ impl<'a> JobSettings<'a> {
 
     /// Whether it is one of Helm's hooks.
     pub fn is_hook(self) -> bool {
-        !self.0["metadata"]["annotations"][HOOK].is_null()
+        self.0.view().has(HOOK)
     }
 
     /// How long it runs, by its user's estimate.
@@ -200,7 +206,7 @@ impl<'a> JobView<'a> {
 
     /// Its name.
     pub fn name(self) -> &'a str {
-        self.object["metadata"]["name"].as_str().unwrap_or_default()
+        self.object.view().name()
     }
 
     /// Its annotations.
@@ -215,7 +221,7 @@ impl<'a> JobView<'a> {
 
     /// Whether Kueue decides when its pods exist.
     pub fn is_queued(self) -> bool {
-        self.run()["metadata"]["labels"][QUEUE_NAME].is_string()
+        self.run().view().label(QUEUE_NAME).is_some()
     }
 
     /// Who has suspended it. For a CronJob, this is about the template of its runs.

@@ -3,13 +3,14 @@
 use std::fmt::Write as _;
 
 use krake_answers::stakes::lines;
+use krake_model::Viewed as _;
 use krake_model::keys::KEEP_VOLUMES;
 use krake_model::stakes::Emptying;
 use krake_workload::data::deletion::{Medium, data_of};
 use krake_workload::data::{Fate, fate_at};
 use serde_json::Value;
 
-use crate::cli::applications::{self, key_of};
+use crate::cli::applications::{self};
 use crate::cli::report::Outcome;
 use crate::cli::session::Session;
 use crate::cli::stakes;
@@ -76,7 +77,7 @@ fn fates(apps: &[Value], site: &str) -> String {
         ),
     ] {
         let meant = apps.iter().filter(|app| fate_at(app, site) == Some(fate));
-        let names: Vec<String> = meant.map(|app| key_of(app).to_string()).collect();
+        let names: Vec<String> = meant.map(|app| app.app_view().key().to_string()).collect();
         if !names.is_empty() {
             let names = names.join("\n  ");
             let _ = writeln!(
@@ -118,11 +119,10 @@ pub(super) async fn of_data(session: &Session, objects: &[Named], keep_volumes: 
 
 /// The data of an application, unless its user has said to keep all of it.
 fn lines_of(app: &Value, name: &str) -> Vec<String> {
-    if app["metadata"]["annotations"][KEEP_VOLUMES] == "true" {
+    if app.view().is_marked(KEEP_VOLUMES) {
         return Vec::new();
     }
-    let is_several = !app["status"]["sites"].is_null();
-    let each = if is_several {
+    let each = if app.app_view().ready_sites().is_some() {
         ", at each of its sites"
     } else {
         ""

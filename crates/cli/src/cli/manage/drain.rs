@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use krake_answers::stakes::{names, unanswered};
+use krake_model::Viewed as _;
 use krake_model::stakes::{Outcome as Fate, Stake};
 
 use crate::cli::exit::Exit;
@@ -67,9 +68,7 @@ async fn remaining(session: &Session, resource: &Resource) -> Outcome<Federation
     let path = resource.collection(None);
     let sites = session.client.list(&path, false).await?.items;
     let drained = sites.iter().filter(|site| site["spec"]["draining"] == true);
-    let drained: BTreeSet<_> = drained
-        .filter_map(|site| site["metadata"]["name"].as_str())
-        .collect();
+    let drained: BTreeSet<_> = drained.filter_map(|site| site.view().try_name()).collect();
     let mut status = session.client.status().await?;
     status
         .sites

@@ -1,11 +1,10 @@
 //! Finds the sites for `move --cancel` and `move --use-standby`.
 
 use krake_answers::transfers::{span, standby_of, standby_trouble, transfer_of};
-use krake_model::Timestamp;
 use krake_model::command::Action;
 use krake_model::loss::{holds, looks_lost};
 use krake_model::transfer::Stage;
-use krake_workload::list;
+use krake_model::{Timestamp, Viewed as _};
 use serde_json::Value;
 
 use crate::cli::decision::now;
@@ -15,8 +14,7 @@ use crate::cli::session::Session;
 use crate::cli::wait::Target;
 
 fn active_site(app: &Value) -> Option<&str> {
-    let mut copies = list(&app["status"], "copies").iter();
-    copies.find(|copy| copy["role"] == "active")?["site"].as_str()
+    Some(app.app_view().active().next()?.site())
 }
 
 /// The site that an application is to leave with its data. Removing the pin would not do: an
@@ -90,7 +88,7 @@ pub(super) async fn confirm_standby(
         );
         return Err(Report::new(Exit::Failed, "no-move", text).help(help).into());
     }
-    let until = match app["spec"]["failover"]["mode"] == "exclusive" {
+    let until = match app.app_view().is_exclusive() {
         true => "its lease ends",
         false => "that site is reached again",
     };

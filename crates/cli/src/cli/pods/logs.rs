@@ -7,6 +7,7 @@ use clap::Args;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use jiff::Timestamp;
+use krake_model::Viewed as _;
 use krake_model::condition::Reason;
 use krake_workload::list;
 use krake_workload::requests::is_sidecar;
@@ -109,7 +110,7 @@ impl LogsArgs {
             Ok(job) if job["kind"] == "Job" => krake_workload::shipped::has_ended(&job),
             Ok(_) if pods.is_empty() => false,
             Ok(app) => {
-                let mut conditions = list(&app["status"], "conditions").iter();
+                let mut conditions = app.view().conditions().iter();
                 let is_job = |pod: &Pod| pod.text("/metadata/ownerReferences/0/kind") == "Job";
                 let has_failed = app["status"]["phase"] == "Degraded" && pods.iter().all(is_job);
                 is_narrow || has_failed || conditions.any(|one| one["reason"] == Reason::Completed)

@@ -5,22 +5,25 @@ mod served;
 use std::time::Duration;
 
 use clap::Args;
+use krake_model::AppView;
+use krake_model::Viewed as _;
 use krake_model::condition::ConditionType;
 use krake_model::decision::{DecisionRecord, Rejection};
+use krake_model::legacy::{self, Marker};
 use krake_model::plain::APP;
 use krake_model::traffic::{Expose, Protocol};
 use krake_spec::FieldError;
-use krake_spec::expose::{Entrance, Gateway, entrances_of};
-use krake_spec::publishing::advice;
+use krake_spec::expose::{Entrance, entrances_of};
+use krake_spec::publishing::instead_of;
 use krake_workload::list;
 use krake_workload::services::ingress_hosts;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
+use super::Effect;
 use super::settings::remove;
-use super::{Common, flag_for, has_pods, manifests, subject};
-use crate::cli::applications::key_of;
+use super::{Common, flag_for, has_pods, subject};
 use crate::cli::args::DryRun;
 use crate::cli::exit::Exit;
 use crate::cli::output::cell;
@@ -79,8 +82,8 @@ struct Named<'a> {
 
 impl Named<'_> {
     fn is_in(self, app: &Value) -> bool {
-        let mut all = manifests(app).iter();
-        all.any(|one| one["metadata"]["name"] == self.name && is_kind(one, self.key))
+        let mut all = app.manifests().iter();
+        all.any(|one| one.view().name() == self.name && is_kind(one, self.key))
     }
 }
 
@@ -208,19 +211,16 @@ fn entries_mut<'a>(spec: &'a mut Value, named: Named<'a>) -> impl Iterator<Item 
 
 /// Refuses an Ingress if no site can serve one. The application could then run nowhere.
 fn require_controller(app: &Value, name: &str, decision: &DecisionRecord) -> Outcome {
-    let lacks = |one: &Rejection| one.message.ends_with("which spec.expose needs");
+    let lacks = |one: &Rejection| legacy::read(&one.message) == Some(Marker::NoGateway);
     let mut sites = decision.candidates.iter();
     if !decision.others.is_empty() || !sites.all(|site| site.rejections.iter().any(lacks)) {
         return Ok(());
     }
-    let is_it = |one: &&Value| one["kind"] == "Ingress" && one["metadata"]["name"] == name;
-    let help = manifests(app).iter().find(is_it).and_then(|ingress| {
-        let mut ingress = ingress.clone();
-        ingress["metadata"]["namespace"] = app["metadata"]["namespace"].clone();
-        let advice = advice(&ingress, manifests(app), &[], Gateway::Services)?;
-        let (_, command) = advice.split_once(": krakectl expose service/")?;
+    let is_it = |one: &&Value| one["kind"] == "Ingress" && one.view().name() == name;
+    let help = app.manifests().iter().find(is_it).and_then(|ingress| {
+        let command = instead_of(ingress, app.manifests(), app.view().namespace())?;
         Some(format!(
-            "publish its Service, without the paths, TLS and annotations of the Ingress: krakectl expose service/{command}"
+            "publish its Service, without the paths, TLS and annotations of the Ingress: krakectl expose {command}"
         ))
     });
     let help = help.unwrap_or_else(|| {
@@ -236,7 +236,7 @@ fn require_controller(app: &Value, name: &str, decision: &DecisionRecord) -> Out
 fn resolved(spec: &Value, Named { key, name }: Named<'_>) -> (Vec<Entrance>, Vec<FieldError>) {
     let entries = list(spec, "expose").iter().filter(|it| it[key] == name);
     let entries = Vec::from_iter(entries.filter_map(|it| Expose::deserialize(it).ok()));
-    entrances_of(&entries, list(&spec["source"], "manifests"))
+    entrances_of(&entries, AppView::of_spec(spec).manifests())
 }
 
 /// The URLs of an object, and the DNS records of its own hosts. Empty while it has no address.
@@ -245,10 +245,10 @@ fn directions(app: &Value, named @ Named { key, name }: Named<'_>) -> Vec<String
     let entries = list(&app["spec"], "expose")
         .iter()
         .filter(|it| it[key] == name);
-    let of_rules = (key == "ingress").then(|| ingress_hosts(manifests(app), name));
+    let of_rules = (key == "ingress").then(|| ingress_hosts(app.manifests(), name));
     let own = entries.flat_map(|it| list(it, "hosts")).map(cell);
     let own = Vec::from_iter(own.chain(of_rules.flatten().into_iter().flatten()));
-    let prefix = format!("{name}.{}.", key_of(app).namespace);
+    let prefix = format!("{name}.{}.", app.app_view().key().namespace);
     let host_of = |address: &str| address.split(':').next().unwrap_or_default().to_owned();
     let is_given = |host: &String| host.starts_with(&prefix) && !own.contains(host);
     let given = addresses.iter().map(|it| host_of(it)).find(is_given);
@@ -289,7 +289,7 @@ async fn target_of(session: &Session, named: Named<'_>) -> Outcome<Target> {
     let app = all.iter().find(|app| named.is_in(app));
     let name = app
         .or_else(|| all.iter().find(publishes))
-        .map(|app| key_of(app).name);
+        .map(|app| app.app_view().key().name);
     Ok(Target::application(session, name.as_deref().unwrap_or(APP)))
 }
 
@@ -299,8 +299,8 @@ async fn with_address(session: &Session, target: &Target, named: Named<'_>) -> O
     loop {
         let app = session.client.get(&target.path()).await?;
         let exposed = ConditionType::Exposed.of(&app);
-        let is_current = app["status"]["observedGeneration"] == app["metadata"]["generation"]
-            && exposed.is_some_and(|it| it["status"] == "True");
+        let is_current =
+            app.view().is_observed() && exposed.is_some_and(|it| it["status"] == "True");
         let text = directions(&app, named).concat();
         let entries = list(&app["spec"], "expose")
             .iter()
@@ -329,10 +329,10 @@ pub async fn run(session: &Session, arguments: &ExposeArgs) -> Outcome {
     };
     let written = common.write(session, &target, edit, check).await?;
     let (mut app, is_real) = (written.app, common.dry_run == DryRun::None);
-    for effect in written
+    for (_, effect) in written
         .effects
         .iter()
-        .filter(|it| !it.starts_with("it stays"))
+        .filter(|(kind, _)| *kind != Effect::Stays)
     {
         session.ui.note(effect);
     }
@@ -379,7 +379,7 @@ pub async fn run(session: &Session, arguments: &ExposeArgs) -> Outcome {
     if let Some(why) = failure.filter(|_| !is_cut_off) {
         session.ui.note(&format!("warning: {why}"));
     }
-    let namesakes = manifests(&app).iter().filter(|one| is_kind(one, key));
+    let namesakes = app.manifests().iter().filter(|one| is_kind(one, key));
     let known = Vec::from_iter(namesakes.map(|one| cell(&one["metadata"]["name"])));
     if !arguments.remove && !named.is_in(&app) && !known.is_empty() {
         let known = known.join(", ");

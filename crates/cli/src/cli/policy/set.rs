@@ -1,16 +1,16 @@
 //! `set`: shows and changes where an application runs, and what happens to its data.
 
 use clap::Args;
+use krake_model::Viewed as _;
 use krake_model::command::Action;
 use krake_model::condition::ConditionType;
 use krake_model::keys::{SITE_LABEL, UID_LABEL};
 use krake_model::plain::{APP, app_of_job};
 use krake_model::stakes::DisplacedJob;
-use krake_workload::list;
 
+use super::Effect;
 use super::settings::{Settings, lines};
-use super::{Common, has_pods, manifests, read, subject};
-use crate::cli::applications::key_of;
+use super::{Common, has_pods, read, subject};
 use crate::cli::exit::Exit;
 use crate::cli::report::{Outcome, Report};
 use crate::cli::session::Session;
@@ -42,7 +42,7 @@ pub struct SetArgs {
 async fn tell_of_others(session: &Session, target: &Target) {
     let all = target.resource.collection(Some(&target.namespace));
     let all = session.client.list(&all, false).await.map(|it| it.items);
-    let names = all.iter().flatten().map(|app| key_of(app).name);
+    let names = all.iter().flatten().map(|app| app.app_view().key().name);
     let names = Vec::from_iter(names.filter(|name| name != APP).take(5));
     if let Some(first) = names.first() {
         session.ui.note(&format!(
@@ -89,8 +89,8 @@ async fn await_jobs(
                     Err(error) if error.is_not_found() => return Outcome::Ok(()),
                     app => app?,
                 };
-                let copies = list(&app["status"], "copies");
-                if !copies.is_empty() && copies.iter().all(|copy| copy["site"] != *from) {
+                let mut copies = app.app_view().copies().peekable();
+                if copies.peek().is_some() && copies.all(|copy| copy.site() != from) {
                     return Ok(());
                 }
                 tokio::time::sleep(LOOK_AGAIN).await;
@@ -139,16 +139,14 @@ pub async fn run(session: &Session, arguments: &SetArgs) -> Outcome {
             "unchanged"
         };
         let mut text = vec![format!("{title} is {done}{}", common.suffix())];
-        if written.app["spec"]["source"]["namespace"].is_object()
-            && manifests(&written.app).is_empty()
-        {
+        if written.app.app_view().is_composed() && written.app.manifests().is_empty() {
             text.push("  it applies to all that you install there".to_owned());
         }
-        if written.effects.iter().any(|it| it.starts_with("it moves")) {
+        if written.effects.iter().any(|it| it.0 == Effect::Moves) {
             tell_of_bare_pods(session, &target).await;
         }
-        for effect in written.effects {
-            match common.output.is_table() && !effect.starts_with("warning: ") {
+        for (kind, effect) in written.effects {
+            match common.output.is_table() && kind != Effect::Warning {
                 true => text.push(format!("  {effect}")),
                 false => session.ui.note(&effect),
             }
@@ -175,8 +173,9 @@ pub async fn run(session: &Session, arguments: &SetArgs) -> Outcome {
     }
     if common.wait && has_pods(&app) && settings.sites.is_some() {
         let app = read(session, &target).await?;
-        let sites = app["status"]["sites"]
-            .as_str()
+        let sites = app
+            .app_view()
+            .ready_sites()
             .and_then(|it| it.split_once('/'));
         if let Some((ready, wanted)) = sites.filter(|(ready, wanted)| ready != wanted) {
             let text = format!("the policy is set, but only {ready} of {wanted} sites run it");

@@ -1,6 +1,7 @@
 //! The flags of `set`: what each does to a spec, and the policy in their words.
 
 use clap::{Args, ValueEnum};
+use krake_model::AppView;
 use krake_workload::data::Claims;
 use krake_workload::jobs::JobView;
 use krake_workload::list;
@@ -154,9 +155,9 @@ fn replace_constraints(spec: &mut Value, subjects: &[&str], new: &[String]) -> V
 /// Whether the Jobs of a spec should run once, unless its user says otherwise. With volumes, a hook
 /// may have to prepare the data of each site.
 fn has_only_hooks(spec: &Value) -> bool {
-    let manifests = list(&spec["source"], "manifests");
+    let manifests = AppView::of_spec(spec).manifests();
     let mut jobs = manifests.iter().filter_map(JobView::of).peekable();
-    let may_have_some = spec["source"]["namespace"].is_object() || jobs.peek().is_some();
+    let may_have_some = AppView::of_spec(spec).is_composed() || jobs.peek().is_some();
     may_have_some
         && jobs.all(|job| job.settings().is_hook())
         && spec["placement"]["volumes"].is_null()

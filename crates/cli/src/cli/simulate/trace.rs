@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use clap::{Args, ValueHint};
 use jiff::tz::TimeZone;
-use krake_model::AppKey;
 use krake_model::forecast::HOURS_MAX;
 use krake_model::metric::{PlacementDefaultsSpec, built_in, founding_definitions};
+use krake_model::{AppKey, Viewed as _};
 use krake_replay::{Hints, Replay, Table, Times};
 use krake_savings::Report as Savings;
 use krake_spec::definitions::{Definitions, check_defaults, check_metric};
@@ -147,16 +147,12 @@ fn add_file(table: &mut Table, path: &Path, hints: &Hints) -> Outcome<Vec<String
     understood.map_err(|error| failed(format!("{error:#}")))
 }
 
-fn name_of(object: &Value) -> &str {
-    object["metadata"]["name"].as_str().unwrap_or_default()
-}
-
 fn spec_of<T: DeserializeOwned>(object: &Value) -> Outcome<T> {
     let kind = object["kind"].as_str().unwrap_or_default();
     T::deserialize(&object["spec"]).map_err(|error| {
         invalid(format!(
             "the spec of the {kind} {}: {error}",
-            name_of(object)
+            object.view().name()
         ))
     })
 }
@@ -166,7 +162,7 @@ fn definitions(objects: &[Value], old_defaults: bool) -> Outcome<Definitions> {
     let of_kind = |kind| objects.iter().filter(move |object| object["kind"] == kind);
     let mut specs = built_in(&founding_definitions());
     for metric in of_kind("Metric") {
-        specs.insert(name_of(metric).to_owned(), spec_of(metric)?);
+        specs.insert(metric.view().name().to_owned(), spec_of(metric)?);
     }
     let given = of_kind("PlacementDefaults").next_back().map(spec_of);
     let mut defaults = given
@@ -285,8 +281,8 @@ fn replay(
 ) -> Outcome<Replay> {
     let apps = objects.iter().filter(|one| one["kind"] == "Application");
     let apps = apps.map(|app| {
-        let namespace = app["metadata"]["namespace"].as_str().unwrap_or_default();
-        Ok((AppKey::new(namespace, name_of(app)), spec_of(app)?))
+        let namespace = app.view().namespace();
+        Ok((AppKey::new(namespace, app.view().name()), spec_of(app)?))
     });
     let apps = apps.collect::<Outcome<Vec<_>>>()?;
     if apps.is_empty() {

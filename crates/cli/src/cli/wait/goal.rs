@@ -2,12 +2,11 @@
 
 use std::str::FromStr;
 
-use krake_model::AppKey;
 use krake_model::command::KIND_WORDS;
 use krake_model::condition::ConditionType;
+use krake_model::{AppKey, Viewed as _};
 use serde_json::Value;
 
-use super::status::{is_being_deleted, text};
 use crate::cli::exit::Exit;
 use crate::cli::format::{Format, expectation};
 use crate::cli::report::{Report, closest};
@@ -156,8 +155,8 @@ impl Target {
 
     /// Remembers which object is being deleted, if another client has deleted it.
     pub(super) fn note(&mut self, goal: &Goal, object: &Value) {
-        if *goal == Goal::Deleted && self.uid.is_none() && is_being_deleted(object) {
-            self.uid = Some(text(object, "/metadata/uid").to_owned());
+        if *goal == Goal::Deleted && self.uid.is_none() && object.view().is_deleted() {
+            self.uid = Some(object.view().uid().to_owned());
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Reads the status of an object.
 
+use krake_model::Viewed as _;
 use serde_json::Value;
 
 pub(super) fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
@@ -12,20 +13,16 @@ pub(super) fn is_current(object: &Value, part: &Value) -> bool {
     let number = |value: &Value, pointer: &str| value.pointer(pointer).and_then(Value::as_i64);
     let observed = number(part, "/observedGeneration")
         .or_else(|| number(object, "/status/observedGeneration"));
-    match (observed, number(object, "/metadata/generation")) {
+    match (observed, object.view().generation()) {
         (Some(observed), Some(generation)) => observed >= generation,
         _ => true,
     }
 }
 
 pub(super) fn has_condition(object: &Value, name: &str, status: &str) -> bool {
-    let mut all = krake_workload::list(&object["status"], "conditions").iter();
+    let mut all = object.view().conditions().iter();
     let found = all.find(|one| text(one, "/type").eq_ignore_ascii_case(name));
     found.is_some_and(|condition| {
         text(condition, "/status").eq_ignore_ascii_case(status) && is_current(object, condition)
     })
-}
-
-pub(super) fn is_being_deleted(object: &Value) -> bool {
-    object.pointer("/metadata/deletionTimestamp").is_some()
 }

@@ -2,6 +2,7 @@
 
 use krake_answers::traffic::address_of;
 use krake_answers::transfers::{activity, too_slow, transfer_of};
+use krake_model::Viewed as _;
 use krake_model::condition::{ConditionType, Reason};
 use krake_model::transfer::Stage;
 use serde_json::Value;
@@ -21,14 +22,14 @@ pub fn summary(object: &Value) -> String {
         phase => phase,
     };
     let mut line = if phase.is_empty() { "Pending" } else { phase }.to_owned();
-    let copies = object.pointer("/status/copies").and_then(Value::as_array);
+    let copies = object["status"]["copies"].as_array();
     let mut copies: Vec<&Value> = copies.into_iter().flatten().collect();
     let more = copies.len() > COPIES_MAX;
     if more {
         copies.sort_by_key(|copy| copy["state"] == "Ready");
         copies.truncate(COPIES_MAX);
     }
-    if let Some(sites) = object["status"]["sites"].as_str() {
+    if let Some(sites) = object.app_view().ready_sites() {
         line = format!("{line}  {sites} sites");
     }
     let copies: Vec<String> = copies

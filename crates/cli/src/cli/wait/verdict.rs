@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use krake_answers::transfers::{excused, failure, too_slow};
-use krake_model::AppKey;
 use krake_model::command::Action;
 use krake_model::condition::ConditionType::{self, Placed, PolicyMet, Ready};
 use krake_model::condition::Reason;
+use krake_model::{AppKey, Viewed as _};
 use serde_json::Value;
 
 use super::goal::{Goal, Target};
-use super::status::{has_condition, is_being_deleted, is_current, text};
+use super::status::{has_condition, is_current, text};
 use super::summary::summary;
 use crate::cli::exit::Exit;
 use crate::cli::report::{Failure, Report};
@@ -25,7 +25,7 @@ pub(super) enum Progress {
 pub(super) fn judge(target: &Target, goal: &Goal, object: Option<&Value>) -> Progress {
     let object = object.filter(|object| {
         let uid = target.uid.as_deref();
-        uid.is_none_or(|uid| text(object, "/metadata/uid") == uid)
+        uid.is_none_or(|uid| object.view().uid() == uid)
     });
     let Some(object) = object else {
         match goal {
@@ -41,7 +41,7 @@ pub(super) fn judge(target: &Target, goal: &Goal, object: Option<&Value>) -> Pro
         let report = Report::new(Exit::NotFound, "not-found", message);
         return Progress::Failed(Box::new(report.into()));
     };
-    if *goal == Goal::Deleted && target.uid.is_some() && !is_being_deleted(object) {
+    if *goal == Goal::Deleted && target.uid.is_some() && !object.view().is_deleted() {
         return Progress::Failed(Box::new(called_off(target).into()));
     }
     let is_ready = has_condition(object, Ready.as_str(), "True");

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use krake_model::Timestamp;
 use krake_model::application::Assignment;
 use krake_model::jobs::JobState;
 use krake_model::plain::APP;
+use krake_model::{Timestamp, Viewed as _};
 use krake_workload::jobs::{JobKind, JobSettings, JobView, runs_once};
 use krake_workload::needs::needs_of;
 use krake_workload::shipped::origin;
@@ -18,10 +18,6 @@ const OF_ROLLOUT_MAX: usize = 4;
 /// For how many milliseconds Jobs may follow their rollout. The choice for a Job can take 10 s.
 const FOLLOWS_WITHIN_MS: i64 = 15_000;
 const RELEASE: &str = "meta.helm.sh/release-name";
-
-fn annotation<'a>(manifest: &'a Value, key: &str) -> &'a Value {
-    &manifest["metadata"]["annotations"][key]
-}
 
 /// Whether this is a Job that the site may suspend. Helm waits for a hook, and Kueue suspends its
 /// Jobs itself.
@@ -95,10 +91,11 @@ impl Rollouts {
             let is_batch = is_stoppable(job)
                 || JobView::of(job).is_some_and(JobView::is_suspended_by_user)
                 || has_duration(job)
-                || (waiting.iter()).any(|one| job["metadata"]["name"] == one.name);
+                || (waiting.iter()).any(|one| job.view().name() == one.name);
             let uid = suspendable(job).filter(|uid| !is_batch && !known.contains(uid))?;
-            let release = annotation(job, RELEASE);
-            let shares = |one: &&Value| release.is_string() && annotation(one, RELEASE) == release;
+            let release = job.view().annotation(RELEASE);
+            let shares =
+                |one: &&Value| release.is_some() && one.view().annotation(RELEASE) == release;
             Some((uid.to_owned(), workloads.iter().any(shares)))
         });
         let (of_releases, others): (Vec<_>, Vec<_>) = new.partition(|(_, shares)| *shares);

@@ -59,6 +59,12 @@ pub(crate) enum Seen {
     DamageAccepted,
     /// A refresh replaces the capture that its user has just confirmed.
     CaptureGone,
+    /// A power limit holds a Job back.
+    HeldJob,
+    /// A Job starts within that limit.
+    StartUnderLimit,
+    /// A user has suspended a Job.
+    SuspendedJob,
     /// Its stop waits for a Job.
     WaitForJob,
     /// It returns to kept volumes on which one of its Jobs has ended.

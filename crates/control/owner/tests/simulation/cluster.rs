@@ -120,7 +120,8 @@ impl Cluster {
         }
         copy.assignment = assignment.clone();
         copy.jobs.retain(|(job, _)| manifests.contains(job));
-        for job in manifests.iter().filter(|one| one["kind"] == "Job") {
+        let jobs = manifests.iter().filter(|job| job["kind"] == "Job");
+        for job in jobs.filter(|job| !crate::power::is_limited(job)) {
             if copy.jobs.iter().all(|(known, _)| known != job) {
                 let end = [now + JOB_TIME, Steady::default()][usize::from(ended.contains(job))];
                 copy.jobs.push((job.clone(), end));

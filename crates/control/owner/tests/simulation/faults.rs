@@ -53,6 +53,7 @@ impl Simulation {
             self.disturb_keeper();
         }
         self.disturb_returns();
+        self.disturb_power();
         if !self.random.random_bool(0.05) {
             return;
         }
@@ -176,6 +177,8 @@ impl Simulation {
         trace(self.now, || format!("{image} with {claim:?}"));
         let mut all = manifests(&image, claim.as_deref());
         all.extend(self.has_movers.then(|| crate::contents::job(&image)));
+        let before = self.app(app).spec.source.manifests.iter();
+        all.extend(before.filter(|job| crate::power::is_limited(job)).cloned());
         self.commit(app, |app| app.edit(|spec| spec.source.manifests = all));
     }
 

@@ -22,6 +22,7 @@ mod exchanges;
 mod faults;
 mod members;
 mod owner;
+mod power;
 mod queues;
 mod returns;
 mod site;
@@ -99,6 +100,10 @@ enum Mistake {
     RepeatsJobs,
     /// A site runs the Jobs of a new copy, whatever has ended on its kept volumes.
     IgnoresEnds,
+    /// A site lets a Job run that was suspended before its last apply.
+    HoldsOnlyNewJobs,
+    /// A site starts a suspended Job, whoever has suspended it.
+    ResumesAnyJob,
     /// A move with data starts the last revision that was ready.
     StartsLastReady,
     /// A holder of a sealed namespace starts a copy on the volumes that the owner names.
@@ -167,6 +172,7 @@ fn run(
             }
             simulation.change_members();
             simulation.run_sites()?;
+            simulation.check_power()?;
             simulation.run_movers();
             simulation.run_owner()?;
             if simulation.is_crowded() {

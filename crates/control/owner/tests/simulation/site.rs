@@ -53,6 +53,7 @@ pub(crate) struct Site {
     /// When it is no member. It is drained until then.
     pub(crate) away: Option<Range<Steady>>,
     pub(crate) market: Market,
+    pub(crate) power: crate::power::Power,
     /// The version of each application in its replica.
     pub(crate) replica: BTreeMap<usize, usize>,
     pub(crate) process: Process,
@@ -83,6 +84,7 @@ impl Site {
             announced: Range::default(),
             away: None,
             market: Market::default(),
+            power: Default::default(),
             replica: BTreeMap::new(),
             process: Process::default(),
             cluster: Cluster {
@@ -192,6 +194,7 @@ impl Site {
                 };
                 if refusal.is_none() {
                     self.cluster.apply(assignment, &manifests, now);
+                    self.power.apply(&run, now, mistake);
                     // The driver writes the lease for the guard before any pod.
                     if let Some(end) = guarded.filter(|_| mistake != Some(Mistake::NoGuard)) {
                         self.cluster.copies.get_mut(&uid).unwrap().guarded_until = Some(end);
@@ -203,6 +206,7 @@ impl Site {
             }
         };
         if answer.is_ok() {
+            self.start_jobs(&run, now, mistake);
             self.cluster.note_origins(uid, &run.told, now);
         }
         self.process.machines.insert(uid, machine);
@@ -235,6 +239,7 @@ impl Site {
             .ok()?;
         }
         let is_gone = self.cluster.delete(uid, now) || mistake == Some(Mistake::EarlyGone);
+        self.power.remove(&noted.app.name);
         self.process.machines.remove(&uid);
         self.process.tenants.remove(&uid);
         let state = if is_gone {

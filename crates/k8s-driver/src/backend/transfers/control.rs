@@ -8,6 +8,7 @@ use http_body_util::{BodyExt as _, Limited};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use krake_driver::BackendError;
+use krake_model::Viewed as _;
 use krake_mover::control::{CONTROL_PORT, Order, Status};
 use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -17,7 +18,7 @@ use tokio_tungstenite::tungstenite::handshake::client::generate_key;
 use tokio_tungstenite::tungstenite::protocol::Role;
 use tower::BoxError;
 
-use crate::movers::{busy, name_of};
+use crate::movers::busy;
 
 /// How long a mover may take to answer, with the time to connect.
 const ANSWER_TIME: Duration = Duration::from_secs(3);
@@ -73,10 +74,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Socket<S> {
 }
 
 async fn connect(client: &kube::Client, pod: &Value) -> Result<Socket, BoxError> {
-    let (place, name) = (
-        pod["metadata"]["namespace"].as_str().unwrap_or_default(),
-        name_of(pod),
-    );
+    let (place, name) = (pod.view().namespace(), pod.view().name());
     let path = format!("/api/v1/namespaces/{place}/pods/{name}/portforward?ports={CONTROL_PORT}");
     let request = http::Request::get(path)
         .header(header::CONNECTION, "Upgrade")
@@ -122,7 +120,7 @@ pub(super) async fn ask(
     };
     Err(busy(format!(
         "the mover `{}` does not answer{why}",
-        name_of(pod)
+        pod.view().name()
     )))
 }
 

@@ -2,6 +2,7 @@
 
 use futures::future::try_join_all;
 use krake_driver::{BackendError, Code, HeldTransfer, Side};
+use krake_model::Viewed as _;
 use krake_model::keys::{ARRIVED, TRANSFER};
 use krake_model::volume::{Keeping, Writes};
 use kube::api::ListParams;
@@ -14,11 +15,7 @@ use crate::movers::claims::Captured;
 use crate::movers::pods::{has_ended, side_of};
 use crate::movers::policies::POLICY;
 use crate::movers::snapshots::{SNAPSHOT, is_clone};
-use crate::movers::{Note, busy, name_of, noted, transfer_of};
-
-fn place_of(object: &Value) -> &str {
-    object["metadata"]["namespace"].as_str().unwrap_or_default()
-}
+use crate::movers::{Note, busy, noted, transfer_of};
 
 impl Inner {
     /// Whether an object has the labels of this site.
@@ -47,7 +44,7 @@ impl Inner {
         for object in all {
             if let Some(note) = noted::<Note>(&object, TRANSFER)
                 && self.has_marked(&object)
-                && self.is_for(place_of(&object), &note.app).await?
+                && self.is_for(object.view().namespace(), &note.app).await?
             {
                 own.push((object, note));
             }
@@ -66,7 +63,7 @@ impl Inner {
             let Some(id) = transfer_of(object) else {
                 continue;
             };
-            let active = moving.enter(id, note, place_of(object));
+            let active = moving.enter(id, note, object.view().namespace());
             // The gateway keeps serving the movers of a node that has restarted.
             if let Some(side) = side_of(object).filter(|_| active.stage.is_none()) {
                 active.side = Some(side);
@@ -115,16 +112,16 @@ impl Inner {
         if let Some((pod, _)) = pods.iter().find(|(pod, _)| writes(pod)) {
             return Err(busy(format!(
                 "the mover `{}` is still ending",
-                name_of(pod)
+                pod.view().name()
             )));
         }
         let kept = claims.iter().map(|(claim, note)| async move {
-            let name = name_of(claim);
+            let name = claim.view().name();
             let keeping =
                 keep.ok_or_else(|| busy(format!("claim `{name}` is still being deleted")))?;
             let arrived = json!({"metadata": {"annotations": {ARRIVED: keeping.since}}});
             merge(
-                &self.api_of(CLAIMS, Some(place_of(claim))).await?,
+                &self.api_of(CLAIMS, Some(claim.view().namespace())).await?,
                 name,
                 &arrived,
             )
@@ -141,7 +138,7 @@ impl Inner {
                 source: note.of.clone(),
                 ..keeping.clone()
             };
-            self.keep(&format!("{}/{name}", place_of(claim)), &keeping)
+            self.keep(&format!("{}/{name}", claim.view().namespace()), &keeping)
                 .await
         });
         try_join_all(Vec::from_iter(kept)).await?;

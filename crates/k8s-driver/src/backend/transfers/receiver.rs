@@ -1,10 +1,10 @@
 //! The receiving side of a transfer.
 
 use krake_driver::{BackendError, Code, Workload};
-use krake_model::Timestamp;
 use krake_model::command::Action;
 use krake_model::keys::{CAPTURED, KEEPING_ANNOTATION, RECEIVED, TRANSFER};
 use krake_model::transfer::{Stage, TransferReport};
+use krake_model::{Timestamp, Viewed as _};
 use krake_mover::control::{FENCE, Order, Status, Task, common_capture};
 use krake_workload::data::Claims;
 use kube::api::ListParams;
@@ -17,7 +17,7 @@ use crate::movers::claims::{self, Captured, quantity};
 use crate::movers::pods::claims_in;
 use crate::movers::report::{self, Answer};
 use crate::movers::volumes::{bytes_of, source_of, users};
-use crate::movers::{MANUAL, busy, is_deleted, name_of, named, refused, transfer_of};
+use crate::movers::{MANUAL, busy, named, refused, transfer_of};
 
 impl Inner {
     /// Fails while a workload would use a claim that is still being received.
@@ -38,7 +38,7 @@ impl Inner {
             Err(error) if matches!(error.code, Code::Forbidden | Code::Unsupported) => Vec::new(),
             found => found?,
         };
-        let mut names = incomplete.iter().map(name_of);
+        let mut names = incomplete.iter().map(|it| it.view().name());
         match names.find(|name| wanted.creates(name, "") || wanted.named.contains(*name)) {
             Some(name) => Err(busy(format!(
                 "claim `{name}` holds a standby or an incomplete copy, which cannot be used before its transfer has ended"
@@ -62,7 +62,7 @@ impl Round<'_> {
         let own = Vec::from_iter(
             self.claims
                 .iter()
-                .filter(|one| self.owns(one) && !is_deleted(one)),
+                .filter(|one| self.owns(one) && !one.view().is_deleted()),
         );
         let noted = Captured::read(&own);
         // A standby that has a capture already may be the last good copy, wherever it is.
@@ -143,11 +143,11 @@ impl Round<'_> {
         let having = own.iter().filter(|claim| {
             let mut captures = all
                 .iter()
-                .filter_map(|one| one.captures.get(name_of(claim)));
+                .filter_map(|one| one.captures.get(claim.view().name()));
             captures.any(|one| [one.committed, one.prepared].contains(&Some(at)))
         });
         let claims = having
-            .map(|one| (name_of(one).to_owned(), one["metadata"]["uid"].clone()))
+            .map(|one| (one.view().name().to_owned(), one["metadata"]["uid"].clone()))
             .collect();
         let text = json!(Captured { at, claims }).to_string();
         for claim in own {
@@ -185,7 +185,7 @@ impl Round<'_> {
         }
         let may_grow = matches!(transfer.stage, Stage::Standby | Stage::Precopy);
         for claim in &self.claims {
-            match transfer.volumes.get(name_of(claim)) {
+            match transfer.volumes.get(claim.view().name()) {
                 _ if !self.owns(claim) => {}
                 None => self.inner.discard(CLAIMS, claim).await?,
                 Some(shape)
@@ -218,13 +218,13 @@ impl Round<'_> {
         }
         let mut kept = Vec::new();
         for claim in self.claims.iter().filter(|claim| !self.owns(claim)) {
-            let (name, notes) = (name_of(claim), &claim["metadata"]["annotations"]);
+            let (name, notes) = (claim.view().name(), &claim["metadata"]["annotations"]);
             let is_kept = notes[KEEPING_ANNOTATION].is_string() && self.inner.has_marked(claim);
             let would_be_taken = is_kept && source_of(&workload.components, name).is_some();
             if !would_be_taken && !transfer.volumes.contains_key(name) {
                 continue;
             }
-            if is_deleted(claim) {
+            if claim.view().is_deleted() {
                 return Err(busy(format!(
                     "an earlier claim `{name}` is still being removed"
                 )));
@@ -245,7 +245,7 @@ impl Round<'_> {
         if let Some(pod) = users(&self.pods, |name| transfer.volumes.contains_key(name)).first() {
             return Err(busy(format!(
                 "pod `{}` still mounts a claim of the same name",
-                name_of(pod)
+                pod.view().name()
             )));
         }
         match kept.is_empty() {

@@ -6,14 +6,13 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use krake_driver::{BackendError, Code, Side, TransferOrder};
-use krake_model::Timestamp;
+use krake_model::Viewed as _;
 use krake_model::command::Action;
 use krake_model::keys::TRANSFER;
 use krake_model::transfer::{Alarm, Stage};
 use krake_mover::control::{Order, Task};
 use krake_workload::data::mounted_by;
 use kube::api::{ListParams, Patch, PatchParams, PostParams};
-use serde::Deserialize as _;
 use serde_json::{Value, json};
 use tracing::debug;
 
@@ -29,7 +28,7 @@ use crate::movers::report::Answer;
 use crate::movers::security::{Access, Confinement, user_of};
 use crate::movers::templates::add_level;
 use crate::movers::volumes::{first_user, neighbour, starts, together, users};
-use crate::movers::{MANUAL, Note, busy, is_deleted, name_of, named, noted, refused, transfer_of};
+use crate::movers::{MANUAL, Note, busy, named, noted, refused, transfer_of};
 use crate::openshift;
 
 /// How often the NetworkPolicies of a namespace are read.
@@ -114,7 +113,7 @@ impl<'a> Round<'a> {
         object: Value,
         of: &str,
     ) -> Result<(), BackendError> {
-        let what = format!("creating {} `{}`", kind.1, name_of(&object));
+        let what = format!("creating {} `{}`", kind.1, object.view().name());
         let object = serde_json::from_value(self.marked(object, of))
             .map_err(|error| BackendError::new(Code::Invalid, format!("{what}: {error}")))?;
         let api = self.inner.api_of(kind, Some(self.place)).await?;
@@ -133,7 +132,7 @@ impl<'a> Round<'a> {
         patch["metadata"]["uid"] = object["metadata"]["uid"].clone();
         merge(
             &self.inner.api_of(kind, Some(self.place)).await?,
-            name_of(object),
+            object.view().name(),
             &patch,
         )
         .await
@@ -163,7 +162,7 @@ impl<'a> Round<'a> {
         let known = self
             .remembered(|one| Some(one.separate.clone()))
             .unwrap_or_default();
-        let is_known = |claim: &&Value| known.iter().any(|uid| claim["metadata"]["uid"] == *uid);
+        let is_known = |claim: &&Value| known.iter().any(|uid| claim.view().uid() == *uid);
         if !claims.iter().all(is_known) {
             let separate = self.inner.check_directories(claims).await?;
             self.remembered(|one| Some(std::mem::replace(&mut one.separate, separate)));
@@ -176,7 +175,7 @@ impl<'a> Round<'a> {
         is_meant: impl Fn(&str) -> bool,
     ) -> Result<(), BackendError> {
         for pod in &self.pods {
-            if self.owns(pod) && is_meant(name_of(pod)) {
+            if self.owns(pod) && is_meant(pod.view().name()) {
                 self.inner.discard(PODS, pod).await?;
             }
         }
@@ -198,14 +197,14 @@ impl<'a> Round<'a> {
             let wanted = policies::render(self.order, &present, paused);
             let api = self.inner.api_of(POLICY, place).await?;
             for policy in &wanted {
-                let name = name_of(policy);
+                let name = policy.view().name();
                 if named(&present, name).is_none_or(|found| found["spec"] != policy["spec"]) {
                     let patch = Patch::Apply(self.marked(policy.clone(), ""));
                     call(name, api.patch(name, &params, &patch)).await?;
                 }
             }
             for policy in &present {
-                if self.owns(policy) && named(&wanted, name_of(policy)).is_none() {
+                if self.owns(policy) && named(&wanted, policy.view().name()).is_none() {
                     self.inner.discard(POLICY, policy).await?;
                 }
             }
@@ -255,7 +254,7 @@ impl<'a> Round<'a> {
             usable
                 .iter()
                 .copied()
-                .filter(|one| names.contains(name_of(one))),
+                .filter(|one| names.contains(one.view().name())),
         );
         if claims.len() < names.len() {
             // Kubernetes deletes no claim while a pod mounts it.
@@ -284,7 +283,7 @@ impl<'a> Round<'a> {
                 Side::Sends => confinement.access(&others, &next),
                 Side::Receives => Access::default(),
             },
-            clone: clone.map(name_of),
+            clone: clone.map(|it| it.view().name()),
         };
         let wanted = image
             .as_ref()
@@ -311,8 +310,8 @@ impl<'a> Round<'a> {
         let last_start = starts(&users(&self.pods, |one| names.contains(one))).pop_last();
         let is_stale = clone.is_none()
             && order.transfer.alarm.as_ref().is_some_and(Alarm::is_emptied)
-            && last_start > Timestamp::deserialize(&pod["metadata"]["creationTimestamp"]).ok();
-        if is_deleted(pod) || is_stale || mover.replaces(pod, wanted.as_ref().ok()) {
+            && last_start > pod.view().created();
+        if pod.view().is_deleted() || is_stale || mover.replaces(pod, wanted.as_ref().ok()) {
             self.inner.discard(PODS, pod).await?;
         } else if is_running(pod) {
             return Ok(Some(pod));
@@ -348,7 +347,7 @@ impl<'a> Round<'a> {
         let age = |object| seconds_since(object, "creationTimestamp").unwrap_or(i64::MAX);
         let is_move = self.order.transfer.stage != Stage::Standby;
         for claim in claims {
-            let name = name_of(claim);
+            let name = claim.view().name();
             match first_user(&self.pods, name) {
                 // A move may be the remedy for this pod, and a claim that is older has had another.
                 Some(pod)
@@ -357,7 +356,7 @@ impl<'a> Round<'a> {
                 Some(pod) if age(pod) > PATIENCE_SECONDS => {
                     return Err(busy(format!(
                         "the mover waits until pod `{}` has mounted claim `{name}`",
-                        name_of(pod)
+                        pod.view().name()
                     )));
                 }
                 Some(_) => return Ok(false),
@@ -398,7 +397,7 @@ impl<'a> Round<'a> {
     async fn explain(&self, pod: &Value, claims: &[&Value]) -> Result<(), BackendError> {
         let is_late = |field| seconds_since(pod, field) > Some(PATIENCE_SECONDS);
         let unbound = claims.iter().find(|one| one["status"]["phase"] != "Bound");
-        let why = if is_deleted(pod) {
+        let why = if pod.view().is_deleted() {
             is_late("deletionTimestamp")
                 .then(|| "its machine does not confirm that it has ended".to_owned())
         } else if pod["status"]["phase"] == "Pending" && is_late("creationTimestamp") {
@@ -411,7 +410,7 @@ impl<'a> Round<'a> {
         } else {
             trouble_of(pod).filter(|_| unbound.is_none())
         };
-        let name = name_of(pod);
+        let name = pod.view().name();
         why.map_or(Ok(()), |why| {
             Err(busy(format!(
                 "the mover `{name}` does not run: {why}; see {MANUAL}"
@@ -421,7 +420,7 @@ impl<'a> Round<'a> {
 
     /// Only events say why a volume is not provisioned or mounted.
     async fn warning_about(&self, object: &Value) -> Option<String> {
-        let uid = object["metadata"]["uid"].as_str()?;
+        let uid = object.view().try_uid()?;
         let params =
             ListParams::default().fields(&format!("involvedObject.uid={uid},type=Warning"));
         let events = self

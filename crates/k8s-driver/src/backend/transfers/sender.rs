@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use krake_driver::BackendError;
-use krake_model::Timestamp;
 use krake_model::command::Action;
 use krake_model::keys::ARRIVED;
 use krake_model::transfer::{Alarm, Shape, Stage, TransferReport};
+use krake_model::{Timestamp, Viewed as _};
 use krake_mover::control::{DATA_PORT, Order, PAUSE_PORT, Proof, Status, Task};
 use kube::api::ObjectMeta;
 use serde::Deserialize as _;
@@ -21,7 +21,7 @@ use crate::movers::volumes::{
     first_user, has_restarted, is_exclusive, of_custom_kind, shapes, source_of, starts, users,
     writers,
 };
-use crate::movers::{MANUAL, busy, is_deleted, name_of, refused, report, sidecar};
+use crate::movers::{MANUAL, busy, refused, report, sidecar};
 
 /// The volumes of an application, and what keeps the stage from being done.
 type Survey = (BTreeMap<String, Shape>, Option<BackendError>);
@@ -52,7 +52,7 @@ impl Round<'_> {
         });
         let mut task = report::task(transfer, !pods.is_empty());
         if let Some(pod) = pods.first().filter(|_| transfer.stage == Stage::Final) {
-            let name = name_of(pod);
+            let name = pod.view().name();
             obstacle = Some(busy(format!("pod `{name}` still mounts the volumes")));
         }
         // A capture without one of the volumes would not have every write before its time.
@@ -75,7 +75,7 @@ impl Round<'_> {
         let usable = Vec::from_iter(
             self.claims
                 .iter()
-                .filter(|one| volumes.contains_key(name_of(one)) && !is_deleted(one)),
+                .filter(|one| volumes.contains_key(one.view().name()) && !one.view().is_deleted()),
         );
         let source = self
             .source(&usable, volumes.len(), !pods.is_empty())
@@ -102,7 +102,10 @@ impl Round<'_> {
         };
         let answers = match source {
             Source::Snapshots(class, claim) if refreshes => {
-                vec![self.refresh(&class, claim, order_of(name_of(claim))).await]
+                vec![
+                    self.refresh(&class, claim, order_of(claim.view().name()))
+                        .await,
+                ]
             }
             Source::Volumes { .. } => {
                 self.drop_snapshots().await?;
@@ -166,7 +169,7 @@ impl Round<'_> {
         };
         let ledger = self.inner.ledger_of(self.order.workload.uid).await?;
         let why = ledger.and_then(|ledger| self.inner.why_no_sidecar(&ledger));
-        let usual = format!("pod `{}` has no sidecar to pause it", name_of(pod));
+        let usual = format!("pod `{}` has no sidecar to pause it", pod.view().name());
         let why = why.map_or(usual, |why| why.message);
         Ok(Some(format!("; {why}: see {MANUAL}")))
     }
@@ -202,7 +205,8 @@ impl Round<'_> {
         if transfer.refresh.is_some() && !claims.is_empty() {
             self.remembered(|one| one.pauses.replace(pauses));
         }
-        let once = once.map(|claim| format!("claim `{}` cannot be mounted twice", name_of(claim)));
+        let once =
+            once.map(|claim| format!("claim `{}` cannot be mounted twice", claim.view().name()));
         let why = match (transfer.stage, snapshots, once) {
             (Stage::Standby | Stage::Fencing, Ok((class, claim)), _) => {
                 return Ok(Source::Snapshots(class, claim));
@@ -276,8 +280,8 @@ impl Round<'_> {
         for claim in self
             .claims
             .iter()
-            .filter(|one| is_deleted(one))
-            .map(name_of)
+            .filter(|one| one.view().is_deleted())
+            .map(|it| it.view().name())
         {
             if is_created(claim) && !users(&self.pods, |one| one == claim).is_empty() {
                 // The receiver must not drop a volume that the application still writes.
@@ -290,9 +294,9 @@ impl Round<'_> {
         }
         for pod in users(&self.pods, |claim| volumes.contains_key(claim)) {
             let metadata = ObjectMeta::deserialize(&pod["metadata"]).unwrap_or_default();
-            let (root, name) = (self.inner.root_of(&metadata).await?, name_of(pod));
+            let (root, name) = (self.inner.root_of(&metadata).await?, pod.view().name());
             match root.map(|(uid, _)| uid).or_else(|| labelled(&metadata)) {
-                _ if is_deleted(pod) => {}
+                _ if pod.view().is_deleted() => {}
                 Some(uid) if uid != workload.uid => {
                     return Err(refused(format!(
                         "pod `{name}` of another application mounts the volumes, and would go on writing the old ones; put both into one application"

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use krake_driver::{BackendError, Workload};
-use krake_model::AppUid;
 use krake_model::cause::{Warning, WarningKind};
+use krake_model::{AppUid, Viewed as _};
 use krake_workload::data::copying::mounted_once;
 use kube::api::{Api, DynamicObject, ListParams};
 use serde_json::{Value, json};
@@ -23,7 +23,6 @@ use crate::movers::placement::selects;
 use crate::movers::security::Confinement;
 use crate::movers::sidecar::{self, Verdict};
 use crate::movers::templates::{self, Built};
-use crate::movers::{is_deleted, name_of};
 use crate::readiness;
 
 /// How long the driver waits before it tries again to add sidecars.
@@ -47,7 +46,13 @@ impl Inner {
         if !templates::mounts_claims(manifest) {
             return Ok(());
         }
-        let live = json!(call("reading a pod template", api.get_opt(name_of(manifest))).await?);
+        let live = json!(
+            call(
+                "reading a pod template",
+                api.get_opt(manifest.view().name())
+            )
+            .await?
+        );
         let (mut built, is_rollout) = Built::next(manifest, &live);
         let (had_sidecar, mut restarts) = (sidecar::of(&live).is_some(), is_rollout);
         built.failure.take_if(|_| workload.pause_token.is_none());
@@ -128,7 +133,7 @@ impl Inner {
             Some(_) if is_rollout && proven.is_some() => proven,
             Some(present) => present["image"].as_str().map(str::to_owned),
             None if needs_pause != Some(true) => None,
-            None if proven.is_none() && (live.is_null() || is_deleted(live)) => {
+            None if proven.is_none() && (live.is_null() || live.view().is_deleted()) => {
                 self.mover_image().await.ok().and_then(Result::ok)
             }
             None => proven,
@@ -204,7 +209,7 @@ impl Inner {
     ) -> Result<bool, BackendError> {
         let params = ListParams::default().match_any();
         let mut pods = self.values(PODS, Some(place), &params).await?;
-        pods.retain(|pod| selects(&live["spec"]["selector"], pod) && !is_deleted(pod));
+        pods.retain(|pod| selects(&live["spec"]["selector"], pod) && !pod.view().is_deleted());
         let mut built = Built::of(live);
         match sidecar::judge(&pods, built.is_trial, jiff::Timestamp::now()) {
             _ if built.failure.is_some() => return Ok(true),

@@ -4,8 +4,8 @@
 use std::time::{Duration, Instant};
 
 use krake_driver::{BackendError, Code};
-use krake_model::Timestamp;
 use krake_model::keys::TRANSFER;
+use krake_model::{Timestamp, Viewed as _};
 use krake_mover::control::Order;
 use kube::api::ListParams;
 use serde::Deserialize as _;
@@ -22,7 +22,7 @@ use crate::movers::report::Answer;
 use crate::movers::snapshots::{
     CLASS, Class, GROUP, Refreshes, SNAPSHOT, clone_of, is_clone, is_unproven,
 };
-use crate::movers::{MANUAL, busy, is_deleted, name_of, named, refused};
+use crate::movers::{MANUAL, busy, named, refused};
 
 /// What follows from a class that is not used.
 const PAUSES: &str = "standbys pause their pods in spite of `snapshot_class`";
@@ -47,7 +47,7 @@ pub(super) type Means = (Result<Class, String>, Instant, Instant);
 
 /// Whether a provisioner has been asked for the volume of a claim.
 fn is_provisioned(claim: &Value) -> bool {
-    claim["metadata"]["annotations"]["volume.kubernetes.io/storage-provisioner"].is_string()
+    claim.view().has("volume.kubernetes.io/storage-provisioner")
 }
 
 fn age(object: &Value) -> i64 {
@@ -144,8 +144,9 @@ impl Inner {
         snapshots: &[&Value],
     ) -> Result<(), BackendError> {
         let is_pending = |clone: &Value| clone["status"]["phase"] == "Pending";
-        for clone in clones.iter().filter(|one| !is_deleted(one)) {
-            let is_source = |one: &&Value| name_of(one) == name_of(clone) && !is_deleted(one);
+        for clone in clones.iter().filter(|one| !one.view().is_deleted()) {
+            let is_source =
+                |one: &&Value| one.view().name() == clone.view().name() && !one.view().is_deleted();
             let is_coming =
                 is_pending(clone) && is_provisioned(clone) && snapshots.iter().any(is_source);
             if !is_coming || age(clone) > PROVISIONING_SECONDS {
@@ -157,7 +158,8 @@ impl Inner {
         }
         for snapshot in snapshots {
             // The snapshot controller would put its deletion off for a quarter of an hour.
-            let is_read = |clone: &&Value| name_of(clone) == name_of(snapshot) && is_pending(clone);
+            let is_read =
+                |clone: &&Value| clone.view().name() == snapshot.view().name() && is_pending(clone);
             if !clones.iter().any(is_read) {
                 self.discard(SNAPSHOT, snapshot).await?;
             }
@@ -175,7 +177,7 @@ impl Inner {
         let volume = json!(call_unless(404, "reading the volume of a clone", api.get(name)).await?);
         let spec = &volume["spec"];
         if spec["persistentVolumeReclaimPolicy"] == "Retain"
-            && spec["claimRef"]["uid"] == claim["metadata"]["uid"]
+            && spec["claimRef"]["uid"] == claim.view().uid()
         {
             let patch = json!({"spec": {"persistentVolumeReclaimPolicy": "Delete"}});
             merge(&api, name, &patch).await?;
@@ -206,8 +208,8 @@ impl Round<'_> {
 
     /// Deletes the snapshots and clones that do not have this name.
     async fn keep_only(&self, snapshots: &[Value], name: &str) -> Result<(), BackendError> {
-        let clones = Vec::from_iter(self.clones().filter(|one| name_of(one) != name));
-        let snapshots = Vec::from_iter(snapshots.iter().filter(|one| name_of(one) != name));
+        let clones = Vec::from_iter(self.clones().filter(|one| one.view().name() != name));
+        let snapshots = Vec::from_iter(snapshots.iter().filter(|one| one.view().name() != name));
         self.inner.discard_refreshes(&clones, &snapshots).await
     }
 
@@ -240,14 +242,16 @@ impl Round<'_> {
         let patience = PATIENCE_SECONDS.max(every as i64);
         let last = || self.refreshes(|all| all.status.clone()).flatten();
         let has_capture = self.order.captured_at.is_some();
-        let is_unfit = |one: &Value| is_deleted(one) || has_capture && is_unproven(one, &order);
+        let is_unfit =
+            |one: &Value| one.view().is_deleted() || has_capture && is_unproven(one, &order);
         let current = all.iter().find(|one| !is_unfit(one));
-        self.keep_only(&all, current.map_or("", name_of)).await?;
+        self.keep_only(&all, current.map_or("", |it| it.view().name()))
+            .await?;
         let Some(snapshot) = current else {
             self.remove_movers(|_| true).await?;
             match self.clones().chain(all.get(DELETED_MAX)).next() {
                 Some(left) if seconds_since(left, "deletionTimestamp") > Some(patience) => {
-                    let name = name_of(left);
+                    let name = left.view().name();
                     return Err(busy(format!(
                         "the storage has not deleted the snapshot or clone `{name}`; see {MANUAL}"
                     )));
@@ -262,7 +266,7 @@ impl Round<'_> {
             }
             return Ok(last());
         };
-        let (name, age) = (name_of(snapshot), age(snapshot));
+        let (name, age) = (snapshot.view().name(), age(snapshot));
         let error = snapshot["status"]["error"]["message"].as_str();
         let error = error.filter(|_| snapshot["status"]["readyToUse"] != true);
         let answer = self.read_snapshot(snapshot, claim, &order).await;
@@ -299,14 +303,14 @@ impl Round<'_> {
 
     /// Gives a snapshot that is ready its clone and its sender.
     async fn read_snapshot(&self, snapshot: &Value, claim: &Value, order: &Order) -> Answer {
-        let name = name_of(snapshot);
-        let Some(clone) = self.clones().find(|one| name_of(one) == name) else {
+        let name = snapshot.view().name();
+        let Some(clone) = self.clones().find(|one| one.view().name() == name) else {
             if snapshot["status"]["readyToUse"] == true && age(snapshot) <= LIMIT_SECONDS {
                 self.create(CLAIMS, clone_of(snapshot, claim), "").await?;
             }
             return Ok(None);
         };
-        if is_deleted(clone) {
+        if clone.view().is_deleted() {
             return self.remove_movers(|_| true).await.map(|()| None);
         }
         self.require_own_directories(&[clone]).await?;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use krake_model::Timestamp;
+use krake_model::{Timestamp, Viewed as _};
 use krake_workload::list;
 use kube::api::{ListParams, ObjectMeta};
 use serde::Deserialize as _;
@@ -14,7 +14,6 @@ use crate::backend::instances::labelled;
 use crate::backend::removal::STUCK_AFTER;
 use crate::ledger::Ledger;
 use crate::movers::pods::is_mover;
-use crate::movers::{is_deleted, name_of};
 
 /// Most pods have ended after this time, and need no explanation.
 const USUAL_TIME: Duration = Duration::from_secs(2);
@@ -39,7 +38,7 @@ impl Inner {
             .ok()?;
         for pod in &pods {
             let node = pod["spec"]["nodeName"].as_str();
-            let Some(node) = node.filter(|_| is_deleted(pod) && !is_mover(pod)) else {
+            let Some(node) = node.filter(|_| pod.view().is_deleted() && !is_mover(pod)) else {
                 continue;
             };
             let metadata = ObjectMeta::deserialize(&pod["metadata"]).ok()?;
@@ -59,7 +58,7 @@ impl Inner {
             let wait = STUCK_AFTER + Duration::from_secs(grace);
             let now = Timestamp::from_millis(jiff::Timestamp::now().as_millisecond());
             let end = now.plus_millis(wait.as_millis() as i64 - begun.elapsed().as_millis() as i64);
-            let name = name_of(pod);
+            let name = pod.view().name();
             return Some(format!(
                 "pod `{name}`, which may still write: its Kubernetes node `{node}` {state}. The wait ends at about {}. To shorten it, the site's operator makes sure that this node is powered off, and runs `kubectl delete pod {name} -n {place} --force --grace-period=0` in that cluster",
                 end.to_seconds_string()

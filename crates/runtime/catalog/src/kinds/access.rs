@@ -4,6 +4,7 @@ use krake_access::identity::{IssuerSpec, UserSpec};
 use krake_access::rbac::{self, Binding, Role};
 use krake_access::token;
 use krake_kube_api::{Column, Kind};
+use krake_model::Viewed as _;
 use krake_model::keys::{APP_LABEL, SITE_LABEL};
 use krake_model::schema::structural_schema;
 use serde_json::{Value, json};
@@ -192,7 +193,7 @@ fn pod_status(pod: &Value) -> Value {
     let mut init = init.filter(|reason| !["Completed", "PodInitializing"].contains(&&**reason));
     if phase == "Unknown" {
         phase.into()
-    } else if pod.pointer("/metadata/deletionTimestamp").is_some() {
+    } else if pod.view().is_deleted() {
         "Terminating".into()
     } else if let Some(reason) = init.next() {
         format!("Init:{reason}").into()

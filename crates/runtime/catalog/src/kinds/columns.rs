@@ -2,6 +2,7 @@
 //! value in one place.
 
 use krake_kube_api::Column;
+use krake_model::Viewed as _;
 use krake_model::condition::ConditionType;
 use krake_model::jobs::{JobState, JobStatus};
 use krake_model::legacy::{self, Saving};
@@ -55,10 +56,7 @@ pub(super) fn endpoints() -> Column {
 /// The different values of a field in the active copies, such as `dresden,oslo,paris,+2`.
 fn of_several(application: &Value, field: &str) -> Value {
     const NAMED_MAX: usize = 3;
-    let copies = application["status"]["copies"]
-        .as_array()
-        .into_iter()
-        .flatten();
+    let copies = krake_workload::list(&application["status"], "copies").iter();
     let active = copies.filter(|copy| copy["role"] == "active");
     let mut values: Vec<&str> = active.filter_map(|copy| copy[field].as_str()).collect();
     values.sort_unstable();
@@ -73,7 +71,7 @@ fn of_several(application: &Value, field: &str) -> Value {
 /// A field of the copy that runs. While an application moves, that is the old one until the new one
 /// is ready. Kubernetes has no path with two conditions, so these columns are computed.
 fn running(application: &Value, field: &str) -> Value {
-    match application["status"]["sites"].as_str() {
+    match application.app_view().ready_sites() {
         Some(sites) if field == "ready" => return format!("{sites} sites").into(),
         Some(_) => return of_several(application, field),
         None => {}
@@ -204,7 +202,7 @@ pub(super) fn application() -> Vec<Column> {
 }
 
 fn failing_sources(site: &Value) -> Value {
-    let readings = site.pointer("/status/readings").and_then(Value::as_object);
+    let readings = site["status"]["readings"].as_object();
     let readings = readings.into_iter().flatten();
     let failing = readings.filter_map(|(metric, reading)| {
         let problem = reading["problem"]
@@ -340,7 +338,7 @@ pub(super) fn volume() -> Vec<Column> {
     let end = |volume: &Value| match serde_json::from_value::<krake_model::Timestamp>(
         volume["spec"]["until"].clone(),
     ) {
-        _ if volume["metadata"].get("deletionTimestamp").is_some() => "deleting".into(),
+        _ if volume.view().is_deleted() => "deleting".into(),
         Ok(until) => until.to_seconds_string().into(),
         Err(_) => "never".into(),
     };

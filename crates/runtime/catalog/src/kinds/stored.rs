@@ -3,7 +3,6 @@
 use krake_kube_api::Cause;
 use krake_kube_api::schema::prune_unknown;
 use krake_model::ApplicationSpec;
-use krake_model::keys::KEEP_VOLUMES;
 use krake_spec::FieldError;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -18,25 +17,6 @@ pub fn is_draining(site: &Value) -> bool {
 /// Whether a site takes no new applications. Draining includes this.
 pub fn is_cordoned(site: &Value) -> bool {
     site["spec"]["cordoned"] == true || is_draining(site)
-}
-
-/// Whether an object has a finalizer of this name.
-pub fn has_finalizer(object: &Value, name: &str) -> bool {
-    let finalizers = object.pointer("/metadata/finalizers");
-    let mut finalizers = finalizers.and_then(Value::as_array).into_iter().flatten();
-    finalizers.any(|finalizer| finalizer == name)
-}
-
-/// The manifests of an Application object.
-pub fn manifests_of(application: &Value) -> &[Value] {
-    application["spec"]["source"]["manifests"]
-        .as_array()
-        .map_or(&[], Vec::as_slice)
-}
-
-/// Whether the volumes of an application outlast its deletion.
-pub fn keeps_volumes(application: &Value) -> bool {
-    application["metadata"]["annotations"][KEEP_VOLUMES] == "true"
 }
 
 /// Reads the spec of a stored application. A node of another version may have accepted fields or

@@ -1,4 +1,4 @@
-//! Typed views of Krake's own objects.
+//! Typed views of Sites, Nodes and Placements. [`krake_model::AppView`] reads Applications.
 //!
 //! A node of another version may have written an object. So a view skips unknown fields, and takes
 //! the default for a value that it cannot read. Views cannot be written: a writer changes its own
@@ -7,11 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use krake_access::identity::NodeApi;
-use krake_model::application::{CopyStatus, LastReady};
-use krake_model::jobs::JobStatus;
-use krake_model::origin::DataOrigin;
 use krake_model::real_names::RealNames;
-use krake_model::{AppUid, NodeId, Timestamp};
+use krake_model::{AppUid, NodeId};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
@@ -48,34 +45,13 @@ views! {
         name: String,
         uid: Option<AppUid>,
         generation: Option<i64>,
-        creation_timestamp: Timestamp,
+
         deletion_timestamp: Option<IgnoredAny>,
         annotations: Annotations,
     }
     /// The annotations that a node reads.
     Annotations {
-        confirmed_loss as "krake.dev/confirmed-loss": String,
-        keep_volumes as "krake.dev/keep-volumes": String,
-        start_now as "krake.dev/start-now": String,
         stopped_boot as "krake.dev/stopped-boot": String,
-    }
-    /// An Application without its spec, which is most of its size.
-    Application {
-        metadata: Metadata,
-        status: Status,
-    }
-    /// What other parts than its owner read of the status of an Application.
-    Status {
-        claims: Option<IgnoredAny>,
-        copies: Vec<CopyStatus>,
-        jobs: Vec<JobStatus>,
-        last_ready: Option<LastReady>,
-        origin: Option<DataOrigin>,
-        standby: Standby,
-    }
-    /// The standby in that status.
-    Standby {
-        captured_at: Option<Timestamp>,
     }
     /// A Placement.
     Placement {
@@ -122,11 +98,6 @@ impl Metadata {
     pub const fn is_deleted(&self) -> bool {
         self.deletion_timestamp.is_some()
     }
-
-    /// Whether the volumes of an application outlast its deletion.
-    pub fn keeps_volumes(&self) -> bool {
-        self.annotations.keep_volumes == "true"
-    }
 }
 
 impl SiteSpec {
@@ -144,14 +115,7 @@ mod tests {
 
     #[test]
     fn a_value_of_a_later_version_hides_no_other_field() {
-        let annotations =
-            json!({krake_model::keys::KEEP_VOLUMES: "true", krake_model::keys::START_NOW: "a"});
-        let read: Application = of(
-            &json!({"metadata": {"generation": 2, "annotations": annotations},
-            "status": {"copies": [{"role": "later"}], "claims": ["data"], "later": 1}}),
-        );
-        assert_eq!(read.metadata.generation, Some(2));
-        assert_eq!(read.metadata.annotations.start_now, "a");
-        assert!(read.metadata.keeps_volumes() && read.status.claims.is_some());
+        let read: Site = of(&json!({"spec": {"node": 1, "cordoned": true, "later": 1}}));
+        assert!(read.spec.node.is_none() && read.spec.cordoned);
     }
 }

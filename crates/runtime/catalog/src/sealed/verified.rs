@@ -4,15 +4,14 @@ use std::cell::OnceCell;
 
 use krake_consensus::{Entry, ReadError};
 use krake_kube_api::store::set_revision;
-use krake_model::AppKey;
 use krake_model::several::Bundle;
+use krake_model::{AppKey, Viewed as _};
 use krake_workload::history::History;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::{Found, Seals, View};
 use crate::catalog::{Catalog, parse};
-use crate::kinds::{manifests_of, views};
 use crate::records::{self, Key};
 
 /// Why a record must not be used.
@@ -84,9 +83,19 @@ impl Verified<'_> {
     }
 
     /// The metadata and the status of that object, which no user signs. This skips its spec.
-    pub fn outline(&self) -> Option<(views::Application, &Entry)> {
+    pub fn outline(&self) -> Option<(Value, &Entry)> {
+        #[derive(serde::Deserialize)]
+        struct Outline {
+            metadata: Value,
+            #[serde(default)]
+            status: Value,
+        }
         let entry = self.entry()?;
-        Some((parse(&records::app_key(self.app), entry)?, entry))
+        let Outline { metadata, status } = parse(&records::app_key(self.app), entry)?;
+        Some((
+            Value::from_iter([("metadata", metadata), ("status", status)]),
+            entry,
+        ))
     }
 
     /// A plain object that the application runs.
@@ -119,7 +128,7 @@ impl Verified<'_> {
     pub fn history(&self) -> Result<Option<History>, Refusal> {
         match (self.find(&records::history_key(self.app))?, self.seal) {
             (Some(history), Some(view)) => {
-                let newest = self.application()?.map_or(&[][..], manifests_of);
+                let newest = self.application()?.map_or(&[][..], |app| app.manifests());
                 Ok(Some(view.whole.believe_history(history, newest)))
             }
             (history, _) => Ok(history),

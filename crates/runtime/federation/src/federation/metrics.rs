@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use krake_gossip::{Seen, View};
 use krake_model::metric::{MetricSpec, PlacementDefaultsSpec, built_in};
 use krake_model::report::{Reading, SiteReport, of_backend};
-use krake_model::{Genesis, NodeId};
+use krake_model::{Genesis, NodeId, Viewed as _};
 use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::kinds::{DEFAULTS_NAME, METRICS, PLACEMENT_DEFAULTS};
 use krake_node_catalog::records;
@@ -31,7 +31,7 @@ pub(super) fn definitions(catalog: &Catalog, genesis: &Genesis) -> Definitions {
     let mut specs = built_in(&genesis.metrics);
     let objects = catalog.read_all(&records::objects(METRICS, ""));
     for (_, object, _) in objects {
-        let name = object.pointer("/metadata/name").and_then(Value::as_str);
+        let name = object.view().try_name();
         if let (Some(name), Some(spec)) = (name, spec_of::<MetricSpec>(&object)) {
             specs.insert(name.to_owned(), spec);
         }

@@ -18,7 +18,7 @@ use krake_consensus::{Entry, Expect, Operation, ProposeError};
 use krake_model::application::CopyRole;
 use krake_model::decision::Target;
 use krake_model::keys::{FORCED, MEMBER_FINALIZER};
-use krake_model::{AppKey, GroupId, Member, NodeId, Revision};
+use krake_model::{AppKey, GroupId, Member, NodeId, Revision, Viewed as _};
 use krake_node_catalog::catalog::{Catalog, PATIENCE, put};
 use krake_node_catalog::clock::now;
 use krake_node_catalog::level::Feature;
@@ -180,7 +180,7 @@ impl Leaver {
     }
 
     fn forced(&self) -> bool {
-        self.site["metadata"]["annotations"][FORCED] == "true"
+        self.site.view().is_marked(FORCED)
     }
 }
 
@@ -304,7 +304,7 @@ pub async fn keep(catalog: &Catalog, name: &str) -> anyhow::Result<Option<Revisi
         let Some(leaver) = member.and_then(|member| Leaver::read(catalog, member)) else {
             return Ok(None);
         };
-        if leaver.site.pointer("/metadata/deletionTimestamp").is_none() {
+        if !leaver.site.view().is_deleted() {
             return Ok(Some(leaver.entry.modified));
         }
         let command = crate::audit::command(called_off(&leaver), name);
@@ -366,8 +366,7 @@ async fn rest(federation: &Federation, leaver: &Leaver) -> anyhow::Result<Rest> 
         .values()
         .filter(|group| group.voters.contains(&replica))
         .count();
-    let finalizers = leaver.site.pointer("/metadata/finalizers");
-    let held_by = finalizers.and_then(Value::as_array).into_iter().flatten();
+    let held_by = leaver.site.view().finalizers().iter();
     let held_by = held_by.filter_map(Value::as_str);
     Ok(Rest {
         copies,
@@ -389,9 +388,7 @@ fn stays_with_data(catalog: &Catalog, app: &AppKey, site: &str) -> bool {
     object.is_some_and(|(app, _)| {
         let pin = &app["spec"]["placement"]["pin"];
         let is_sent_away = pin["volumes"].is_string() && pin["site"] != site;
-        fate_at(&app, site) == Some(Fate::Waits)
-            && !is_sent_away
-            && app["metadata"]["deletionTimestamp"].is_null()
+        fate_at(&app, site) == Some(Fate::Waits) && !is_sent_away && !app.view().is_deleted()
     })
 }
 

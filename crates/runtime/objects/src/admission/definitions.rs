@@ -5,10 +5,10 @@ use krake_access::rbac::Wanted;
 use krake_kube_api::{ApiError, Cause};
 use krake_kube_kinds::definitions;
 use krake_kube_kinds::object::{name, text};
-use krake_model::GroupId;
 use krake_model::keys::{COMPATIBLE, OPTIONAL};
 use krake_model::kinds::{CRDS, EXTENSIONS};
 use krake_model::plain::is_custom_group;
+use krake_model::{GroupId, Viewed as _};
 use krake_node_catalog::custom;
 use krake_node_catalog::kinds::custom::served;
 use krake_workload::list;
@@ -31,7 +31,7 @@ fn faults(old: Option<&Value>, definition: &Value) -> Vec<Cause> {
         let why = "must be a domain, and not a group of Kubernetes or Krake";
         causes.push(Cause::new("spec.group", why));
     }
-    let optional = definition["metadata"]["annotations"][OPTIONAL].as_str();
+    let optional = definition.view().annotation(OPTIONAL);
     if optional.is_some_and(|value| !matches!(value, "true" | "false")) {
         let field = format!("metadata.annotations[{OPTIONAL}]");
         causes.push(Cause::new(field, "must be \"true\" or \"false\""));
@@ -54,7 +54,7 @@ fn conflict_with_objects(old: &Value, new: &Value) -> Option<String> {
     let kept = versions(new);
     match versions(old).into_iter().find(|one| !kept.contains(one)) {
         Some(lost) => Some(format!("Delete them before you remove the version {lost}")),
-        None if new["metadata"]["annotations"][COMPATIBLE] == "true" => None,
+        None if new.view().is_marked(COMPATIBLE) => None,
         None => Some(format!(
             "Delete them first. If the new definition suits them, say so with `kubectl annotate crd {} {COMPATIBLE}=true`, and apply it again",
             name(new)

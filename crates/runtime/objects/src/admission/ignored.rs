@@ -5,9 +5,9 @@ use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use krake_kube_api::Cause;
+use krake_model::Viewed as _;
 use krake_model::keys::IGNORE_FIELDS;
 use krake_node_catalog::catalog::Catalog;
-use krake_node_catalog::kinds::manifests_of;
 use krake_node_catalog::level::Feature;
 use krake_workload::ignored::{self, Field};
 use krake_workload::possible::{Content, Possible};
@@ -64,12 +64,13 @@ fn check_limits(old: Option<&Value>, object: &Value) -> Result<(), Cause> {
 /// Refuses lower requests in an ignored field. A site would count them, and its pods would keep the
 /// higher ones.
 fn check_requests(old: &Value, object: &Value) -> Result<(), Cause> {
-    let before = Vec::from_iter(manifests_of(as_application(old)).iter().chain([old]));
+    let before = Vec::from_iter(as_application(old).manifests().iter().chain([old]));
     let hides = |new: &&Value| {
         let mut before = before.iter().filter(|old| title(old) == title(new));
         !ignored::named(new).is_empty() && before.any(|old| ignored::hides_requests(old, new))
     };
-    let found = manifests_of(as_application(object))
+    let found = as_application(object)
+        .manifests()
         .iter()
         .chain([object])
         .find(hides);

@@ -1,6 +1,7 @@
 //! Warns about a plain Ingress or route that no gateway serves.
 
 use krake_kube_api::Cause;
+use krake_model::Viewed as _;
 use krake_model::plain::app_of;
 use krake_node_federation::federation::Federation;
 use krake_spec::publishing::{advice, route_advice};
@@ -21,10 +22,7 @@ pub(crate) async fn unpublished(
     if !is_routing || old.is_some_and(|old| old["spec"] == object["spec"]) {
         return None;
     }
-    let (catalog, namespace) = (
-        &federation.catalog,
-        object["metadata"]["namespace"].as_str()?,
-    );
+    let (catalog, namespace) = (&federation.catalog, object.view().try_namespace()?);
     // Its Service, or the entry that publishes it, may have been written a moment ago.
     let groups = [catalog.group_of(&app_of(namespace))];
     catalog.catch_up(&groups).await.ok()?;

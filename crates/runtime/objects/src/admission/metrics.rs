@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use krake_kube_api::{ApiError, Cause};
-use krake_model::ApplicationSpec;
 use krake_model::metric::{
     EMISSIONS, ENERGY_COST, MetricSpec, PlacementDefaultsSpec, built_in, default_definitions,
 };
+use krake_model::{ApplicationSpec, Viewed as _};
 use krake_node_catalog::kinds::{DEFAULTS_NAME, GROUP};
 use krake_spec::definitions::{Definitions, check_defaults, check_metric};
 use krake_spec::expression::Expression;
@@ -35,7 +35,7 @@ pub(super) fn newer(spec: &ApplicationSpec) -> Vec<FieldError> {
 }
 
 pub(super) fn admit_metric(object: &Value, definitions: &Definitions) -> Result<(), ApiError> {
-    let name = name_of(object);
+    let name = object.view().name();
     let errors = match spec_of::<MetricSpec>(object) {
         Ok(spec) => check_metric(name, &spec, &definitions.specs),
         Err(error) => vec![error],
@@ -44,7 +44,7 @@ pub(super) fn admit_metric(object: &Value, definitions: &Definitions) -> Result<
 }
 
 pub(super) fn admit_defaults(object: &Value, definitions: &Definitions) -> Result<(), ApiError> {
-    let name = name_of(object);
+    let name = object.view().name();
     let mut errors = match spec_of::<PlacementDefaultsSpec>(object) {
         Ok(spec) => check_defaults(&spec, definitions),
         Err(error) => vec![error],
@@ -65,7 +65,7 @@ pub(super) fn admit_delete(
     definitions: &Definitions,
     users: impl Fn(&str) -> Vec<String>,
 ) -> Result<(), ApiError> {
-    let name = name_of(object);
+    let name = object.view().name();
     if built_in(&default_definitions()).contains_key(name) {
         return Ok(());
     }
@@ -93,11 +93,6 @@ pub(super) fn admit_delete(
         "the metric {name} is used by {}. Change these first, or delete it with --force --grace-period=0: then these applications stay where they are until they are changed",
         used_by.join(", ")
     )))
-}
-
-fn name_of(object: &Value) -> &str {
-    let name = object.pointer("/metadata/name").and_then(Value::as_str);
-    name.unwrap_or_default()
 }
 
 fn spec_of<T: DeserializeOwned>(object: &Value) -> Result<T, FieldError> {

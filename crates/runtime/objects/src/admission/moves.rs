@@ -7,16 +7,15 @@ use krake_model::application::{
 use krake_model::command::Action;
 use krake_model::decision::Target;
 use krake_model::volume::VolumeSpec;
-use krake_model::{AppKey, ApplicationSpec, GroupId};
+use krake_model::{AppKey, ApplicationSpec, GroupId, Viewed as _};
 use krake_node_catalog::kinds::access::QUOTAS;
-use krake_node_catalog::kinds::{PLACEMENT_DEFAULTS, keeps_volumes, manifests_of, spec_of};
+use krake_node_catalog::kinds::{PLACEMENT_DEFAULTS, spec_of};
 use krake_node_catalog::level::Feature;
 use krake_node_catalog::{formats, records, volumes};
 use krake_node_federation::federation::Federation;
 use krake_owner::world::{Liveness, World as _};
 use krake_workload::data::{Claims, copying, guards_data};
 use krake_workload::machines;
-use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::{Mode, Write, transfers};
@@ -44,9 +43,10 @@ pub(crate) fn check_level(
     let mut fields = OF_LEVEL.iter();
     let field = fields.find(|(of, field)| *of == plural && object.pointer(field).is_some());
     let field = field.map(|(_, field)| (field[1..].replace('/', "."), Feature::MoveSettings));
-    let machine = manifests_of(object).iter().position(machines::is_machine);
+    let machine = object.manifests().iter().position(machines::is_machine);
     let machine = machine.map(|at| (format!("spec.source.manifests[{at}]"), Feature::Machines));
-    let ready_port = manifests_of(object)
+    let ready_port = object
+        .manifests()
         .iter()
         .position(|one| machines::is_machine(one) && !one["spec"][machines::READY_PORT].is_null());
     let ready_port = ready_port.map(|at| {
@@ -89,11 +89,11 @@ pub(crate) fn check_level(
 
 /// The manifest for which an older owner would find the failover mode invalid.
 pub(super) fn exclusive_monitor(application: &Value) -> Option<String> {
-    let at = manifests_of(application)
+    let at = application
+        .manifests()
         .iter()
         .position(krake_workload::is_monitor)?;
-    (application["spec"]["failover"]["mode"] == "exclusive")
-        .then(|| format!("spec.source.manifests[{at}]"))
+    (application.app_view().is_exclusive()).then(|| format!("spec.source.manifests[{at}]"))
 }
 
 /// The field of the defaults for which an older node would ignore all of them.
@@ -109,9 +109,9 @@ fn forecast_field(spec: &Value) -> Option<&'static str> {
 }
 
 fn status_of(application: Option<&Value>) -> ApplicationStatus {
-    let status =
-        application.and_then(|object| ApplicationStatus::deserialize(&object["status"]).ok());
-    status.unwrap_or_default()
+    application
+        .and_then(|app| app.app_view().status().ok()?)
+        .unwrap_or_default()
 }
 
 fn is_refused(status: &ApplicationStatus) -> bool {
@@ -134,7 +134,7 @@ fn check_change(
     object: &Value,
 ) -> Result<(), Cause> {
     super::several::check(federation, app, old, object)?;
-    if keeps_volumes(object) && !old.is_some_and(keeps_volumes) {
+    if object.app_view().keeps_volumes() && !old.is_some_and(|it| it.app_view().keeps_volumes()) {
         let older = federation.not_reading(formats::VOLUMES);
         let mut copies = status_of(old).copies.into_iter();
         if let Some(copy) = copies.find(|copy| older.contains(&copy.site)) {
@@ -161,7 +161,7 @@ fn check_change(
     if guards_data(object)
         && !old.is_some_and(guards_data)
         && !status.claims.is_empty()
-        && let Some(why) = copying::obstacle(manifests_of(object), &status.claims)
+        && let Some(why) = copying::obstacle(object.manifests(), &status.claims)
     {
         return Err(Cause::new(
             transfers::used_field(object).unwrap_or("spec"),
@@ -178,7 +178,7 @@ fn of_machines(
     status: &ApplicationStatus,
     may_resize: bool,
 ) -> Option<String> {
-    let (before, after) = (manifests_of(old), manifests_of(object));
+    let (before, after) = (old.manifests(), object.manifests());
     // The user must be able to take back a size that the site cannot give. No site shrinks a disk.
     let has_its_size = (status.copies.iter()).any(|copy| copy.state == CopyState::Ready);
     let mut resized = machines::resized(before, after).into_iter();
@@ -198,7 +198,7 @@ fn of_machines(
 }
 
 fn pin_of(object: &Value) -> Option<Pin> {
-    Pin::deserialize(&object["spec"]["placement"]["pin"]).ok()
+    object.app_view().pin().ok()?
 }
 
 /// Refuses a new pin whose site or whose word about volumes cannot be used.
@@ -225,12 +225,11 @@ fn check_pin(federation: &Federation, write: &Write<'_>) -> Result<(), Cause> {
         .find(|copy| copy.role == CopyRole::Active);
     let left = active.map(|copy| &copy.site).filter(|at| *at != site);
     let is_at_stake = !status.claims.is_empty()
-        || (status.last_ready.is_some() && Claims::of(manifests_of(object)).has_data());
+        || (status.last_ready.is_some() && Claims::of(object.manifests()).has_data());
     let has_kept = volumes::usable(catalog, app)
         .iter()
         .any(|kept| kept.target.site == *site);
-    let lacks_machines =
-        is_refused(status) && !Claims::of(manifests_of(object)).machines.is_empty();
+    let lacks_machines = is_refused(status) && !Claims::of(object.manifests()).machines.is_empty();
     // An exported Application still has the pin of its last move, and can be created with it.
     let moves = old.is_some() && (left.is_some() || active.is_none());
     if moves && let Some(why) = transfers::refusal(app, &pin, object, status) {
@@ -307,12 +306,12 @@ pub fn warnings(
     sites: &[Target],
     kept: &(impl Iterator<Item = VolumeSpec> + Clone),
 ) -> Vec<String> {
-    let claims = &Claims::of(manifests_of(object));
+    let claims = &Claims::of(object.manifests());
     let (namespace, name) = super::plain::names(object);
     let list = AppKey::new(namespace, name).command(Action::Volumes);
     let mut warnings = Vec::new();
     let before = old
-        .map(|old| Claims::of(manifests_of(old)))
+        .map(|old| Claims::of(old.manifests()))
         .unwrap_or_default();
     for claim in before.dropped_by(claims) {
         warnings.push(format!(

@@ -1,6 +1,7 @@
 //! Checks and completes Namespace objects.
 
 use krake_kube_api::{ApiError, Cause};
+use krake_model::Viewed as _;
 use krake_model::ids::is_dns_label;
 use serde_json::{Value, json};
 
@@ -17,14 +18,14 @@ pub(crate) fn complete(object: &mut Value) {
         object["metadata"]["labels"] = json!({});
     }
     object["metadata"]["labels"][NAME_LABEL] = name;
-    let is_deleted = object.pointer("/metadata/deletionTimestamp").is_some();
+    let is_deleted = object.view().is_deleted();
     let phase = if is_deleted { "Terminating" } else { "Active" };
     object["status"] = json!({"phase": phase});
 }
 
 /// Checks a Namespace that a client writes. Applications have to be able to use its name.
 pub(super) fn admit(object: &mut Value) -> Result<(), ApiError> {
-    let name = object["metadata"]["name"].as_str().unwrap_or_default();
+    let name = object.view().name();
     if !is_dns_label(name) {
         let message = format!(
             "`{}` must be 1 to 63 lower-case letters, digits and `-`, with a letter or digit at both ends",

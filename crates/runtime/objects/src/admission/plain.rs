@@ -5,14 +5,14 @@ use krake_kube_api::{ApiError, Cause, Kind};
 use krake_model::ids::is_dns_label;
 use krake_model::keys::{ASSIGNED, PLACED, REFUSED, SITE};
 use krake_model::plain::{APP, app_of};
-use krake_model::{AppKey, ApplicationSpec};
+use krake_model::{AppKey, ApplicationSpec, Viewed as _};
 use krake_node_catalog::catalog::Catalog;
-use krake_node_catalog::kinds::{manifests_of, resource};
+use krake_node_catalog::kinds::resource;
 use krake_node_catalog::level::Feature;
 use krake_node_catalog::records;
 use krake_node_federation::federation::Federation;
 use krake_plain::batch::choice;
-use krake_plain::{bundle, derived, is_composed, is_deleted};
+use krake_plain::{bundle, derived};
 use krake_spec::{Defaults, resolve};
 use krake_workload::{shipped, title};
 use serde_json::{Value, json};
@@ -27,8 +27,7 @@ use crate::store::derived::origin;
 const OURS: [&str; 3] = [ASSIGNED, REFUSED, shipped::REVISION];
 
 pub(super) fn names(object: &Value) -> (&str, &str) {
-    let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default();
-    (text("namespace"), text("name"))
+    (object.view().namespace(), object.view().name())
 }
 
 /// Refuses a write to an object that an ordinary Application has.
@@ -53,7 +52,7 @@ fn check_namespace(catalog: &Catalog, namespace: &str) -> Result<(), ApiError> {
         format!("{namespace:?} cannot be the name of a namespace")
     } else if stored::is_ending(catalog, namespace) {
         format!("the namespace {namespace} is being deleted: wait until it is gone")
-    } else if stored::outline(catalog, namespace).is_some_and(|app| !is_composed(&app)) {
+    } else if stored::outline(catalog, namespace).is_some_and(|app| !app.app_view().is_composed()) {
         format!(
             "plain objects need the name {APP} for their Application, and another one in {namespace} has it: rename that one, or use another namespace"
         )
@@ -206,7 +205,7 @@ pub(crate) fn application(
 ) -> Result<(), Cause> {
     let (namespace, name) = names(object);
     let refuse = |field: &str, why: String| Err(Cause::new(field, why));
-    if old.is_some_and(|old| is_composed(old) != is_composed(object)) {
+    if old.is_some_and(|old| old.app_view().is_composed() != object.app_view().is_composed()) {
         let why = "cannot be added or removed: create another Application";
         return refuse("spec.source.namespace", why.to_owned());
     }
@@ -219,8 +218,11 @@ pub(crate) fn application(
             false => refuse("spec", why),
         };
     }
-    if is_composed(object) {
-        let (given, kept) = (manifests_of(object), old.map_or(&[][..], manifests_of));
+    if object.app_view().is_composed() {
+        let (given, kept) = (
+            object.manifests(),
+            old.map_or(&[][..], |old| old.manifests()),
+        );
         if name != APP {
             return refuse(
                 "metadata.name",
@@ -242,7 +244,7 @@ pub(crate) fn application(
         let why = "is the name of the Application that runs this namespace's plain objects: use another one";
         return refuse("metadata.name", why.to_owned());
     }
-    if old.is_some_and(|old| manifests_of(old) == manifests_of(object)) {
+    if old.is_some_and(|old| old.manifests() == object.manifests()) {
         return Ok(());
     }
     let group = catalog.group_of(&app_of(namespace));
@@ -262,7 +264,7 @@ pub(crate) fn application(
 /// Refuses to delete an Application that still has plain objects to run.
 pub(crate) fn check_deletion(catalog: &Catalog, application: &Value) -> Result<(), ApiError> {
     let (namespace, name) = names(application);
-    let is_needed = is_composed(application) && !is_deleted(application);
+    let is_needed = application.app_view().is_composed() && !application.view().is_deleted();
     if let Some(job) = AppKey::new(namespace, name).job().filter(|_| is_needed) {
         return Err(ApiError::forbidden(format!(
             "this Application runs a plain Job, and goes with it: kubectl delete job {job} -n {namespace}"

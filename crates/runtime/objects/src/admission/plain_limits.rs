@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use krake_consensus::Entry;
 use krake_kube_api::ApiError;
+use krake_model::Viewed as _;
 use krake_model::plain::{JOB_PREFIX, app_of};
 use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::kinds::resource;
@@ -119,14 +120,10 @@ pub(super) async fn check(
     }
     let mut objects = stored::parse(&entries).map_err(unread)?;
     let sent = stored::application(catalog, namespace).unwrap_or_default();
-    let manifests = krake_node_catalog::kinds::manifests_of(&sent);
+    let manifests = sent.manifests();
     let uids = BTreeSet::from_iter(manifests.iter().filter_map(|one| Some(origin(one)?.0)));
-    let is_own = |one: &Value| own.is_some() && one["metadata"]["uid"] == object["metadata"]["uid"];
-    let is_sent = |one: &Value| {
-        one["metadata"]["uid"]
-            .as_str()
-            .is_some_and(|uid| uids.contains(uid))
-    };
+    let is_own = |one: &Value| own.is_some() && one.view().uid() == object.view().uid();
+    let is_sent = |one: &Value| one.view().try_uid().is_some_and(|uid| uids.contains(uid));
     objects
         .retain(|one| Placed::of(one).is_none() || is_sent(one) && !has_ended(one) || is_own(one));
     let old = bundle::of(&objects, manifests);

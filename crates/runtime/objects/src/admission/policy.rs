@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use krake_model::{AppKey, GroupId};
+use krake_model::{AppKey, AppView, GroupId};
 use krake_node_federation::federation::Federation;
 use krake_owner::world::World as _;
 use krake_spec::constraint::{self, Constraint};
@@ -64,7 +64,7 @@ pub(super) fn unmet(
             "it has volumes. With {} (spec.migration.data: copy) it would move with them",
             app.command(krake_model::command::Action::Set("--copy-data"))
         );
-        let why = match (pin, spec["migration"]["enabled"].as_bool()) {
+        let why = match (pin, AppView::of_spec(spec).migrates().unwrap_or_default()) {
             _ if allowed.is_empty() => "no site meets its constraints",
             (Some(pin), _) if allowed.iter().all(|site| *site != pin) => "it is pinned",
             (None, Some(false)) => "`spec.migration.enabled` is false",

@@ -12,6 +12,7 @@ use flate2::read::GzDecoder;
 use itertools::Itertools as _;
 use krake_kube_api::service::body::parse;
 use krake_kube_api::{ApiError, Registry};
+use krake_model::Viewed as _;
 use krake_node_catalog::kinds::plain::{OF_DEFINITION, OF_OPERATOR, OF_ROLES};
 use krake_plain::bundle::is_release;
 use krake_plain::rights::ACCOUNT;
@@ -41,7 +42,7 @@ struct Hook {
 
 /// What Helm is about to do with a release, or does now: `install`, `upgrade` or `rollback`.
 pub fn pending_action(secret: &Value) -> Option<&str> {
-    let status = secret["metadata"]["labels"]["status"].as_str()?;
+    let status = secret.view().label("status")?;
     status
         .strip_prefix("pending-")
         .filter(|_| is_release(secret))
@@ -79,7 +80,7 @@ pub(crate) fn check(
                 is_for_pods().then_some(OF_ROLES)
             }
             ("apiextensions.k8s.io/v1", "CustomResourceDefinition") => {
-                (!takes(object["metadata"]["name"].as_str()?)).then_some(OF_DEFINITION)
+                (!takes(object.view().try_name()?)).then_some(OF_DEFINITION)
             }
             (version, name) => {
                 let mut kinds = kinds.iter();

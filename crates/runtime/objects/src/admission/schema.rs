@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use krake_kube_api::{ApiError, Cause};
-use krake_model::ApplicationSpec;
 use krake_model::application::FailoverMode;
 use krake_model::ids::is_dns_label;
 use krake_model::keys::{CHANGED_BY, CREATED_BY, FINALIZER, MEMBER_FINALIZER};
 use krake_model::several::SITES_MAX;
+use krake_model::{ApplicationSpec, Viewed as _};
 use krake_node_catalog::formats;
-use krake_node_catalog::kinds::{DECIDED, has_finalizer, spec_of};
+use krake_node_catalog::kinds::{DECIDED, spec_of};
 use krake_spec::definitions::Definitions;
 use krake_spec::{Defaults, FieldError, cluster_kinds, validate};
 use krake_workload::list;
@@ -150,7 +150,7 @@ impl Rules<'_> {
 
 /// Refuses overrides that make the objects of an application too large.
 fn overgrown(old: &Value, object: &Value) -> Option<Cause> {
-    let limit = match krake_plain::is_composed(object) {
+    let limit = match object.app_view().is_composed() {
         true => krake_plain::bundle::BYTES_MAX,
         false => APPLICATION_BYTES_MAX,
     };
@@ -173,7 +173,7 @@ fn oversize(object: &Value) -> Option<usize> {
     if let Some(map) = given.as_object_mut() {
         map.remove("status");
     }
-    if krake_plain::is_composed(object) {
+    if object.app_view().is_composed() {
         given["spec"]["source"]["manifests"] = json!([]);
     }
     if let Some(map) = given["metadata"].as_object_mut() {
@@ -194,9 +194,9 @@ fn keep_finalizer(
     finalizer: &str,
     until: &str,
 ) -> Result<(), ApiError> {
-    let deleting = old.filter(|old| old.pointer("/metadata/deletionTimestamp").is_some());
-    let released = deleting.is_some_and(|old| !has_finalizer(old, finalizer));
-    if released || has_finalizer(object, finalizer) {
+    let deleting = old.filter(|old| old.view().is_deleted());
+    let released = deleting.is_some_and(|old| !old.view().has_finalizer(finalizer));
+    if released || object.view().has_finalizer(finalizer) {
         return Ok(());
     }
     if deleting.is_some() {
@@ -236,7 +236,7 @@ fn site(object: &mut Value, old: Option<&Value>) -> Result<(), ApiError> {
         object["status"] = status.clone();
     }
     // Sites that joined with an older version do not have it.
-    if !has_finalizer(old, MEMBER_FINALIZER) {
+    if !old.view().has_finalizer(MEMBER_FINALIZER) {
         return Ok(());
     }
     keep_finalizer(

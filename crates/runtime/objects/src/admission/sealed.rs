@@ -1,14 +1,12 @@
 //! Refuses what would not work in a sealed namespace, and warns of what it does not protect.
 
 use krake_kube_api::Cause;
+use krake_model::Viewed as _;
 use krake_model::keys::OFFER_TO;
 use krake_model::plain::app_of;
 use krake_node_catalog::catalog::Catalog;
-use krake_node_catalog::kinds::manifests_of;
 use krake_node_catalog::records::object_names;
 use krake_node_catalog::sealed::Found;
-use krake_plain::is_composed;
-use krake_plain::is_deleted;
 use krake_seal::values::open_hashes;
 use krake_workload::offers::{self};
 use krake_workload::possible::Content;
@@ -26,7 +24,7 @@ const NAMED_MAX: usize = 5;
 /// The fault in a write by a user of a sealed namespace.
 pub(super) fn fault(write: &Write<'_>) -> Option<Cause> {
     let (caller, object) = (Caller::current()?, &*write.object);
-    let holding = caller.holding().filter(|_| !is_deleted(object))?;
+    let holding = caller.holding().filter(|_| !object.view().is_deleted())?;
     let is_application = write.class() == Class::Application;
     let content = match is_application {
         true => Content::of(object),
@@ -43,9 +41,9 @@ pub(super) fn fault(write: &Write<'_>) -> Option<Cause> {
         return Some(Cause::new("metadata.annotations", why));
     }
     let is_taken = |one: &Value| {
-        let mut before = manifests_of(write.before()).iter().chain([write.before()]);
-        one["metadata"]["name"]
-            .as_str()
+        let mut before = write.before().manifests().iter().chain([write.before()]);
+        one.view()
+            .try_name()
             .is_some_and(|name| name.starts_with(OF_SEALS))
             && before.all(|old| title(old) != title(one))
     };
@@ -66,7 +64,7 @@ pub(super) fn fault(write: &Write<'_>) -> Option<Cause> {
         let why = format!("{site} is no holder of the sealed namespace: choose one of {all}");
         return Some(Cause::new("spec.placement.pin.site", why));
     }
-    let count = |one: &Value| machines::all(manifests_of(one)).count();
+    let count = |one: &Value| machines::all(one.manifests()).count();
     let keys = held.keys.as_ref().filter(|_| count(object) > 0)?;
     let why = "sealed user data grows by a third, and is then too long: keep it below 22,000 bytes";
     (count(object) != count(&keys.sealed(object.clone())?))
@@ -81,12 +79,12 @@ pub(super) fn warnings(catalog: &Catalog, object: &Value) -> Vec<String> {
     };
     let (mut warnings, own) = (Vec::new(), title(object));
     let hashes = open_hashes(object).into_iter().take(NAMED_MAX);
-    warnings.extend(hashes.filter(|_| !is_composed(object)).map(|hash| format!(
+    warnings.extend(hashes.filter(|_| !object.app_view().is_composed()).map(|hash| format!(
         "{own}: {hash} looks like a hash, and is not sealed. If it follows from a Secret, every member can test guesses: use a long random secret, or an annotation that begins with `checksum`"
     )));
     let mut keys = holding.blocking.lock().clone();
-    keys.retain(|key| object["metadata"]["name"] != object_names(key).1);
-    if (object["kind"] != "Application" || is_composed(object))
+    keys.retain(|key| object.view().name() != object_names(key).1);
+    if (object["kind"] != "Application" || object.app_view().is_composed())
         && !keys.is_empty()
         && let Some(why) = holding.view(catalog, &app_of(&holding.namespace), |view| {
             keys.iter()

@@ -9,7 +9,7 @@ use krake_model::application::CopyState;
 use krake_model::decision::Target;
 use krake_model::keys::OFFER_TO;
 use krake_model::plain::app_of;
-use krake_model::{AppKey, AppUid, ApplicationSpec, GroupId};
+use krake_model::{AppKey, AppUid, ApplicationSpec, GroupId, Viewed as _};
 use krake_node_catalog::catalog::put;
 use krake_node_catalog::kinds::spec_of;
 use krake_node_catalog::level::Feature;
@@ -146,7 +146,7 @@ pub(crate) fn of_object(federation: &Federation, object: &Value) -> Vec<Cause> {
     if !bundle::is_sent(object) {
         return Vec::new();
     }
-    let namespace = object["metadata"]["namespace"].as_str().unwrap_or_default();
+    let namespace = object.view().namespace();
     let assigned = federation.catalog.assignments(&app_of(namespace));
     let copies = assigned
         .iter()

@@ -3,8 +3,7 @@
 use krake_answers::transfers::{size, standby_trouble};
 use krake_model::application::{ApplicationStatus, Pin, PinVolumes};
 use krake_model::command::Action;
-use krake_model::{AppKey, loss};
-use krake_node_catalog::kinds::{keeps_volumes, manifests_of};
+use krake_model::{AppKey, Viewed as _, loss};
 use krake_owner::world::World;
 use krake_workload::data::{Claims, copying, follows};
 use krake_workload::list;
@@ -37,7 +36,7 @@ pub(super) fn used_field(object: &Value) -> Option<&'static str> {
 /// The same for [`krake_node_catalog::level::Feature::ColdTransfers`].
 pub(super) fn cold_field(object: &Value) -> Option<&'static str> {
     let spec = &object["spec"];
-    let is_once = || copying::mounted_once(manifests_of(object)).is_some();
+    let is_once = || copying::mounted_once(object.manifests()).is_some();
     match spec["migration"].get("copyAfterStop") {
         Some(_) => Some("spec.migration.copyAfterStop"),
         None => (spec.get("standby").is_some() && is_once()).then_some("spec.standby"),
@@ -52,7 +51,7 @@ pub fn obstacle(object: &Value, status: &ApplicationStatus) -> Option<String> {
     if status.sites.is_some() {
         return Some("it runs at several sites, each of which has data of its own".to_owned());
     }
-    let manifests = manifests_of(object);
+    let manifests = object.manifests();
     let has_consent = object["spec"]["migration"]["copyAfterStop"] == true;
     copying::obstacle(manifests, &status.claims).or_else(|| {
         let why = copying::mounted_once(manifests).filter(|_| !has_consent)?;
@@ -74,7 +73,7 @@ pub(super) fn refusal(
     let standby = status
         .standby
         .as_ref()
-        .filter(|_| object["spec"]["standby"].is_object());
+        .filter(|_| object.app_view().has_standby());
     Some(match (pin.volumes?, standby) {
         (PinVolumes::Copy, _) => format!(
             "{name} cannot move with its data: {}",
@@ -116,7 +115,7 @@ pub(super) fn protection(object: &Value) -> Option<String> {
         .iter()
         .any(|one| confirmed.iter().all(|id| one["id"] != *id));
     // A user who keeps the volumes wants the data, and after a crash those may be damaged.
-    let is_held = keeps_volumes(object)
+    let is_held = object.app_view().keeps_volumes()
         && (standby_trouble(object).is_some() || status["standby"]["hasCrashed"] == true)
         && loss::holds(object)
             .iter()
@@ -144,7 +143,7 @@ pub(super) fn refusal_at(world: &dyn World, site: &str) -> Option<String> {
 /// How large the volumes of an Application are.
 pub fn volume_size(object: &Value, status: &ApplicationStatus) -> String {
     let replicas = |set: &Value| set["spec"]["replicas"].as_u64().unwrap_or(1);
-    let requested = size(copying::requested_bytes(manifests_of(object), replicas));
+    let requested = size(copying::requested_bytes(object.manifests(), replicas));
     let moving = status.transfer.iter().map(|one| one.progress.total_bytes);
     let mut measured = moving.chain(status.standby.iter().map(|one| one.bytes));
     match measured.find(|bytes| *bytes > 0) {
@@ -173,9 +172,9 @@ pub(super) fn warning(
     object: &Value,
     status: &ApplicationStatus,
 ) -> Option<String> {
-    let has_standby = |object: &Value| object["spec"]["standby"].is_object();
+    let has_standby = |object: &Value| object.app_view().has_standby();
     Some(match (old.is_some_and(has_standby), has_standby(object)) {
-        (false, true) if !Claims::of(manifests_of(object)).has_data() => {
+        (false, true) if !Claims::of(object.manifests()).has_data() => {
             "spec.standby has no effect until a manifest creates a claim".to_owned()
         }
         (false, true) => format!(

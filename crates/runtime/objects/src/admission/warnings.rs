@@ -5,9 +5,9 @@ mod restarts;
 use std::collections::BTreeSet;
 
 use krake_kube_api::{Cause, Kind};
-use krake_model::AppKey;
 use krake_model::keys::OPTIONAL;
-use krake_node_catalog::kinds::{manifests_of, resource, spec_of};
+use krake_model::{AppKey, Viewed as _};
+use krake_node_catalog::kinds::{resource, spec_of};
 use krake_node_catalog::{custom, volumes};
 use krake_spec::is_cluster_scoped;
 use krake_workload::custom::is_marked_optional;
@@ -72,7 +72,7 @@ impl Checks {
 
     /// The warnings about an application that depend on the sites and on its neighbours.
     async fn about_sites(&self, old: Option<&Value>, object: &Value) -> Vec<String> {
-        let (federation, manifests) = (&self.federation, manifests_of(object));
+        let (federation, manifests) = (&self.federation, object.manifests());
         let (namespace, name) = plain::names(object);
         let app = &AppKey::new(namespace, name);
         let mut about_traffic = traffic::warnings(federation, app, object);
@@ -114,7 +114,7 @@ pub fn of_write(old: Option<&Value>, object: &Value) -> Vec<Cause> {
     let effects = of_effects(old, object).into_iter();
     let effects = effects.map(|message| Cause::new("spec", message));
     effects
-        .chain(of_manifests(manifests_of(object)))
+        .chain(of_manifests(object.manifests()))
         .take(WARNINGS_MAX)
         .collect()
 }
@@ -124,7 +124,8 @@ pub fn of_effects(old: Option<&Value>, object: &Value) -> Vec<String> {
     let restarts = old
         .into_iter()
         .flat_map(|old| restarts::of_change(old, object));
-    let ignored = manifests_of(object)
+    let ignored = object
+        .manifests()
         .iter()
         .enumerate()
         .filter_map(|(index, manifest)| {

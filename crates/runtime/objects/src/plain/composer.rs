@@ -13,20 +13,20 @@ use krake_model::condition::EventReason;
 use krake_model::decision::Outcome;
 use krake_model::keys::{CHANGED_BY, FINALIZER, OPTIONAL};
 use krake_model::plain::{APP, app_of};
-use krake_model::{GroupId, Revision};
+use krake_model::{GroupId, Revision, Viewed as _};
 use krake_node_catalog::catalog::{self, Catalog, put};
 use krake_node_catalog::clock::now;
 use krake_node_catalog::controller::{self, Queue, Reconciler, Requeue};
 use krake_node_catalog::kinds::views::Placement;
-use krake_node_catalog::kinds::{self, manifests_of};
+use krake_node_catalog::kinds::{self};
 use krake_node_catalog::records::{self, APPLICATIONS, OBJECTS};
 use krake_node_catalog::sealed::{Holding, Seals};
 use krake_node_catalog::{custom, frozen};
 use krake_node_federation::federation::Federation;
 use krake_owner::status::EventDraft;
 use krake_plain::batch::{Placed, choice};
+use krake_plain::bundle;
 use krake_plain::compose::{self, Contents, Step};
-use krake_plain::{bundle, is_deleted};
 use krake_spec::{MANIFEST_BYTES_MAX, PLAIN_OBJECTS_MAX};
 use krake_workload::possible::Content;
 use krake_workload::restricted;
@@ -267,7 +267,7 @@ impl Composer {
         };
         if contents.is_deleted {
             let objects = entries.iter().zip(&contents.objects);
-            let living = objects.filter(|(_, object)| !is_deleted(object));
+            let living = objects.filter(|(_, object)| !object.view().is_deleted());
             let deletions = living.map(|(stored, object)| deletion(stored, object));
             let mut deletions = deletions.collect::<Result<Vec<_>, _>>()?;
             deletions.extend(sealed::rights(catalog, namespace).iter().map(removal));
@@ -318,7 +318,7 @@ impl Composer {
         let yields = is_unplaceable && choice::yield_to_others(&mut contents.objects, old);
         let waits = choice::leave_out(
             &mut contents.objects,
-            manifests_of(old),
+            old.manifests(),
             most,
             is_within_quota,
         );
@@ -392,7 +392,7 @@ impl Composer {
         if told.is_some_and(|(event, _)| event["message"] == draft.message) {
             return Ok(());
         }
-        let uid = application["metadata"]["uid"].as_str();
+        let uid = application.view().try_uid();
         let uid = uid.and_then(|uid| uid.parse().ok()).context("no UID")?;
         let event = records::write(&kinds::event(&app, uid, &draft, &name));
         self.propose(namespace, &[put(key, event, Expect::Any)])
@@ -418,7 +418,7 @@ pub(super) async fn write_application(
     holding: Option<&Holding>,
 ) -> Result<(), ApiError> {
     static KIND: LazyLock<Kind> = LazyLock::new(kinds::application);
-    let (count, bytes) = (manifests_of(&new).len(), Content::of(&new).bytes());
+    let (count, bytes) = (new.manifests().len(), Content::of(&new).bytes());
     if count > PLAIN_OBJECTS_MAX || bytes > MANIFEST_BYTES_MAX {
         return Err(ApiError::forbidden(format!(
             "the namespace has {count} objects with {bytes} bytes, which is too much: delete some"

@@ -10,7 +10,7 @@ use futures::future::join_all;
 use krake_consensus::{Batch, Entry};
 use krake_model::keys::SUMMARY;
 use krake_model::plain::{APP, JOB_PREFIX, app_of, app_of_job, kind_named};
-use krake_model::{AppKey, GroupId, Revision};
+use krake_model::{AppKey, GroupId, Revision, Viewed as _};
 use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::clock::now;
 use krake_node_catalog::controller::{self, Queue, Reconciler, Requeue};
@@ -189,7 +189,7 @@ impl Dispatcher {
         let mut own = list("applications", APP);
         own.retain(|(key, _)| last_part(key) == APP);
         refresh(&mut known.policy, own, |one, _| {
-            let summary = one["metadata"]["annotations"][SUMMARY].as_str();
+            let summary = one.view().annotation(SUMMARY);
             (Inheritance::of(one), summary.map(str::to_owned))
         })?;
         let policy = known
@@ -348,7 +348,7 @@ impl Dispatcher {
             .zip(old)
             .context("the Job has changed")?;
         let new = child::application(&job, Some(&old), common);
-        if new != old && job["metadata"]["uid"] == Child::of(&old).job {
+        if new != old && job.view().uid() == Child::of(&old).job {
             write_application(&self.store, new, Some(&old), None).await?;
         }
         Ok(())
@@ -356,7 +356,7 @@ impl Dispatcher {
 
     async fn delete(&self, namespace: &str, name: &str) -> anyhow::Result<()> {
         let old = stored::application_named(self.catalog(), &app_of_job(namespace, name));
-        if let Some(old) = old.filter(|old| !krake_plain::is_deleted(old)) {
+        if let Some(old) = old.filter(|old| !old.view().is_deleted()) {
             let mut new = old.clone();
             new["metadata"]["deletionTimestamp"] = now().to_seconds_string().into();
             krake_plain::raise_generation(&mut new);

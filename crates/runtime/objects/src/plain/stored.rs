@@ -4,13 +4,12 @@ use krake_consensus::Entry;
 use krake_kube_api::store::set_revision;
 use krake_model::application::WholeNamespace;
 use krake_model::plain::{JOB_PREFIX, KINDS, PlainKind, app_of};
-use krake_model::{AppKey, ApplicationSpec, GroupId};
+use krake_model::{AppKey, ApplicationSpec, GroupId, Viewed as _};
 use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::custom;
 use krake_node_catalog::kinds::access::{ROLE_BINDINGS, ROLES};
 use krake_node_catalog::kinds::spec_of;
 use krake_node_catalog::records::{self, RecordError};
-use krake_plain::{is_composed, is_deleted};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -107,7 +106,7 @@ pub(crate) fn settings(catalog: &Catalog, namespace: &str) -> ApplicationSpec {
 pub(crate) fn is_ending(catalog: &Catalog, namespace: &str) -> bool {
     let key = records::object("namespaces", "", namespace);
     let object = catalog.read(&key);
-    object.is_some_and(|(object, _)| is_deleted(&object))
+    object.is_some_and(|(object, _)| object.view().is_deleted())
 }
 
 /// One of the objects that clients have written, as `KIND/NAME`.
@@ -125,7 +124,7 @@ pub(crate) fn example(catalog: &Catalog, namespace: &str) -> Option<String> {
 
 /// Whether a namespace has the Application for plain objects.
 pub(crate) fn has_application(catalog: &Catalog, namespace: &str) -> bool {
-    outline(catalog, namespace).is_some_and(|object| is_composed(&object))
+    outline(catalog, namespace).is_some_and(|object| object.app_view().is_composed())
 }
 
 /// Whether a namespace has plain objects, or their Application.

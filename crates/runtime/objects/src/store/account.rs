@@ -9,10 +9,10 @@ use krake_consensus::Entry;
 use krake_kube_api::store::{modified, revision_of};
 use krake_kube_api::{ApiError, Kind, Scope};
 use krake_model::ids::is_dns_label;
-use krake_model::{GroupId, Revision};
+use krake_model::{GroupId, Revision, Viewed as _};
 use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::records;
-use krake_plain::{DEFAULT_ACCOUNT, derived, is_default_account, is_deleted};
+use krake_plain::{DEFAULT_ACCOUNT, derived, is_default_account};
 use serde_json::{Value, json};
 
 /// The plural of ServiceAccounts.
@@ -68,7 +68,7 @@ pub(super) async fn replace_implied<F: Future<Output = Result<Arc<Value>, ApiErr
     store: impl FnOnce(Value) -> F,
 ) -> Result<Arc<Value>, ApiError> {
     account["metadata"]["uid"] = json!(uuid::Uuid::new_v4());
-    if is_deleted(&account) {
+    if account.view().is_deleted() {
         return Ok(Arc::new(account));
     }
     account["metadata"]["creationTimestamp"] =

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use krake_consensus::{Change, Entry, Listed};
 use krake_kube_api::{Kind, Scope, schema};
+use krake_model::Viewed as _;
 use krake_model::application::{AppPhase, ApplicationStatus};
 use krake_model::plain::{self, PlainKind};
 use krake_node_catalog::catalog::Catalog;
@@ -100,7 +101,7 @@ fn drop_nulls(value: &mut Value) {
 /// The chosen objects of a stored Application, by the keys that plain objects would have.
 fn entries(entry: &Entry, is_chosen: impl Fn(&PlainKind, &str) -> bool) -> BTreeMap<String, Entry> {
     let application: Value = serde_json::from_slice(&entry.value).unwrap_or_default();
-    let namespace = application["metadata"]["namespace"].as_str();
+    let namespace = application.view().try_namespace();
     let from = DerivedFrom::of(entry);
     let chosen = derived::manifests(&application);
     let chosen =
@@ -166,7 +167,7 @@ pub fn origin(catalog: &Catalog, kind: &Kind, namespace: &str, name: &str) -> Op
         let application: Value = serde_json::from_slice(&entry.value).ok()?;
         derived::manifests(&application)
             .find(|one| one.0.plural == kind.plural && one.1 == name)?;
-        Some(application["metadata"]["name"].as_str()?.to_owned())
+        Some(application.view().try_name()?.to_owned())
     })
 }
 

@@ -3,10 +3,10 @@
 use krake_kube_api::ApiError;
 use krake_kube_api::store::revision_of;
 use krake_model::keys::CHANGED_BY;
-use krake_model::{AppKey, Revision};
+use krake_model::{AppKey, Revision, Viewed as _};
 use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::clock::now;
-use krake_node_catalog::kinds::{manifests_of, spec_of};
+use krake_node_catalog::kinds::spec_of;
 use krake_node_catalog::{level, records};
 use krake_workload::history::{History, Origin};
 use krake_workload::list;
@@ -19,8 +19,9 @@ const CHANGE_CAUSE: &str = "kubernetes.io/change-cause";
 
 fn origin(application: &Value, created_at: String) -> Origin {
     let noted = |key: &str| {
-        application["metadata"]["annotations"][key]
-            .as_str()
+        application
+            .view()
+            .annotation(key)
             .unwrap_or_default()
             .to_owned()
     };
@@ -40,7 +41,7 @@ pub fn history_of(catalog: &Catalog, app: &AppKey, application: &Value) -> Histo
                 .as_str()
                 .unwrap_or_default();
             History::begin(
-                manifests_of(application),
+                application.manifests(),
                 origin(application, created.to_owned()),
             )
         },
@@ -69,7 +70,7 @@ impl CatalogStore {
             records::app_key(app),
         );
         let is_same = |old: &Value| {
-            manifests_of(old) == manifests_of(object)
+            old.manifests() == object.manifests()
                 && list(&old["spec"], "overrides") == list(&object["spec"], "overrides")
         };
         let ahead = self.ahead.get(catalog, &key);
@@ -90,7 +91,7 @@ impl CatalogStore {
         };
         let mut history = history_of(&self.catalog, app, &old);
         let ready = old["status"]["lastReady"]["revision"].as_str();
-        history.note_services(manifests_of(&old), manifests_of(object), now());
+        history.note_services(old.manifests(), object.manifests(), now());
         history.push(
             &spec_of(&old).0,
             &spec_of(object).0,

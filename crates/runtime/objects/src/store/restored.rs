@@ -7,12 +7,12 @@ use std::collections::BTreeSet;
 
 use krake_consensus::{Expect, Operation, ProposeError};
 use krake_kube_api::ApiError;
-use krake_model::{AppKey, plain};
+use krake_model::{AppKey, Viewed as _, plain};
 use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::kinds::access::{ROLE_BINDINGS, ROLES};
 use krake_node_catalog::records;
 use krake_node_catalog::sealed::{Found, Holding, View, title_of};
-use krake_plain::{bundle, is_deleted};
+use krake_plain::bundle;
 use krake_seal::keys::Keys;
 use krake_seal::recovery::{Difference, Restored, UNVERIFIED, accept_command};
 use krake_seal::whole::{Tagged, Whole, of_application};
@@ -81,7 +81,7 @@ fn deviation(view: &View<'_>, key: &str) -> Option<Deviation> {
         None if entry.is_some() => Restored::Forged,
         None => Restored::Missing,
         // An earlier deletion of a claim must not delete the volume that has its name now.
-        Some(one) if is_deleted(&one.object) && !is_application => Restored::Missing,
+        Some(one) if one.object.view().is_deleted() && !is_application => Restored::Missing,
         Some(_) if was_deleted || !whole.objects.contains_key(key) => Restored::Deleted,
         Some(_) => Restored::Earlier,
     };

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use krake_consensus::{GROUP_BYTES_MAX, Operation, SUBMITTED_BYTES_MAX};
 use krake_kube_api::{ApiError, Kind};
-use krake_model::{AppKey, GroupId, Revision};
+use krake_model::{AppKey, GroupId, Revision, Viewed as _};
 use krake_node_catalog::catalog::put;
 use krake_node_catalog::kinds::resource;
 use krake_node_catalog::records::{self, Home, Key};
@@ -98,7 +98,7 @@ impl CatalogStore {
         let size = shares::size(catalog, group);
         let refusal = shares::refusal(catalog, group, &app.namespace);
         let refusal = refusal.filter(|_| writer == Writer::Client);
-        let mut uses_reserve = krake_plain::is_deleted(object);
+        let mut uses_reserve = object.view().is_deleted();
         if refusal.is_some() || size + written + MARGIN > SUBMITTED_BYTES_MAX {
             let old = catalog.read(&Key::<Value>::new(Home::Group(group), &key));
             uses_reserve = match (writer, &old) {

@@ -9,10 +9,9 @@ use krake_kube_api::store::{modified, revision_of, set_revision};
 use krake_kube_api::{ApiError, EventLog, Freshness, Kind, Listing, Scope, Staleness, Store};
 use krake_model::several::Override;
 use krake_model::volume::VolumeSpec;
-use krake_model::{AppKey, GroupId, Revision, plain};
+use krake_model::{AppKey, GroupId, Revision, Viewed as _, plain};
 use krake_node_catalog::catalog::{Catalog, PATIENCE};
 use krake_node_catalog::kinds::access::{ROLE_BINDINGS, ROLES};
-use krake_node_catalog::kinds::{keeps_volumes, manifests_of};
 use krake_node_catalog::sealed::{Found, Holding};
 use krake_node_catalog::{records, volumes};
 use krake_plain::{DEFAULT_ACCOUNT, bundle};
@@ -66,7 +65,7 @@ fn kept_revisions(catalog: &Catalog, app: &AppKey) -> Vec<(Vec<Value>, Vec<Overr
         && let Some((newest, _)) = catalog.read(&records::app_key(app))
     {
         all.extend(history.revisions.iter().filter_map(|one| {
-            let manifests = history.manifests(one, manifests_of(&newest))?;
+            let manifests = history.manifests(one, newest.manifests())?;
             Some((manifests, one.overrides.clone()))
         }));
     }
@@ -144,8 +143,8 @@ impl CatalogStore {
             }));
             // The same application, so that its copies keep running. The word for a deleted one
             // must not count for this one.
-            if kind.plural == APPLICATIONS && !uid.is_null() && old["metadata"]["uid"] == uid {
-                let generation = old["metadata"]["generation"].as_i64().unwrap_or(0);
+            if kind.plural == APPLICATIONS && !uid.is_null() && old.view().uid() == uid {
+                let generation = old.view().generation().unwrap_or(0);
                 object["metadata"]["generation"] = generation.saturating_add(1).into();
                 (object["metadata"]["uid"], object["status"]) = (uid, old["status"].clone());
                 let history = || Some(catalog.read(&records::history_key(app))?.0);
@@ -220,7 +219,7 @@ impl Reader<'_> {
     /// An object of a list or a watch, as its users have written it at some time. `None` if they
     /// have not.
     pub fn shown(&self, plural: &str, object: &Value) -> Option<Value> {
-        let (catalog, name) = (self.catalog, object["metadata"]["name"].as_str()?);
+        let (catalog, name) = (self.catalog, object.view().try_name()?);
         let (app, key) = place(plural, &self.holding.namespace, name);
         let view = self
             .holding
@@ -301,8 +300,8 @@ impl SealedStore {
         let sealed = sealed.ok_or_else(|| ApiError::internal("the object cannot be sealed"))?;
         let word = match kind.plural.as_str() {
             volumes::PLURAL if self.verb == Verb::Delete => volume_word(&object),
-            APPLICATIONS if self.verb == Verb::Delete && !keeps_volumes(&object) => {
-                let uid = object["metadata"]["uid"].as_str();
+            APPLICATIONS if self.verb == Verb::Delete && !object.app_view().keeps_volumes() => {
+                let uid = object.view().try_uid();
                 uid.and_then(|uid| uid.parse().ok())
                     .map(whole::of_application)
             }
@@ -337,7 +336,7 @@ impl SealedStore {
 /// The word that deletes the volume of an object. Its user has named it, so the name must match.
 fn volume_word(object: &Value) -> Option<String> {
     let spec = VolumeSpec::deserialize(&object["spec"]).ok()?;
-    (object["metadata"]["name"] == spec.name()).then(|| whole::of_volume(&spec))
+    (object.view().name() == spec.name()).then(|| whole::of_volume(&spec))
 }
 
 #[async_trait]

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use krake_model::decision::Target;
 use krake_model::phase::Phase;
 use krake_model::several::Bundle;
-use krake_model::{AppKey, ApplicationSpec};
-use krake_node_catalog::kinds::{spec_of, views};
+use krake_model::{AppKey, ApplicationSpec, Viewed as _};
+use krake_node_catalog::kinds::spec_of;
 use krake_node_catalog::sealed::Verified;
 use krake_node_federation::federation::Federation;
 use krake_traffic::{App, Duty, Located, Records, Version, doors, gateway_name, state_of};
@@ -57,15 +57,20 @@ pub(super) fn read(
     verified: &Verified<'_>,
     known: Option<&App>,
 ) -> Option<App> {
-    let (views::Application { metadata, status }, entry) = verified.outline()?;
-    let (uid, generation) = (metadata.uid?, metadata.generation.unwrap_or(0));
+    let (outline, entry) = verified.outline()?;
+    let (uid, generation) = (
+        outline.view().uid().parse::<krake_model::AppUid>().ok()?,
+        outline.view().generation().unwrap_or(0),
+    );
+    let shown = Vec::from_iter(outline.app_view().copies().filter_map(|copy| copy.whole()));
+    let last_ready = outline.app_view().last_ready().unwrap_or_default();
     let stored = Stored {
         federation,
         verified,
         spec: OnceCell::new(),
         history: OnceCell::new(),
     };
-    if verified.seal.is_some() && stored.object()["metadata"]["uid"] != uid.to_string() {
+    if verified.seal.is_some() && stored.object().view().uid() != uid.to_string() {
         return known.cloned();
     }
     let mut app = match known.filter(|known| (known.uid, known.generation) == (uid, generation)) {
@@ -83,7 +88,7 @@ pub(super) fn read(
         }
     };
     let mut copies = Vec::new();
-    let ready = status.last_ready.as_ref().map(|last| &*last.revision);
+    let ready = last_ready.as_ref().map(|last| &*last.revision);
     app.ruled_earlier.clear();
     app.doors.clear();
     if generation > 1 && ready.is_some() {
@@ -99,7 +104,7 @@ pub(super) fn read(
         for copy in &assigned.copies {
             let duty = Duty::of(&phase, copy);
             let (site, backend) = (&copy.target.site, &copy.target.backend);
-            let mut shown = status.copies.iter();
+            let mut shown = shown.iter();
             let shown = shown.find(|shown| (&shown.site, &shown.backend) == (site, backend));
             copies.push(Located {
                 gateway: gateway_name(site, backend),

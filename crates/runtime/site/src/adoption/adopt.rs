@@ -11,11 +11,10 @@ use krake_consensus::{Entry, Expect, Operation};
 use krake_model::application::CopyRole;
 use krake_model::command::Action;
 use krake_model::plain::{APP, app_of};
-use krake_model::{AppUid, GroupId, Revision};
+use krake_model::{AppUid, GroupId, Revision, Viewed as _};
 use krake_node_catalog::catalog::{PATIENCE, put};
 use krake_node_catalog::clock::now;
 use krake_node_catalog::frozen::{self, Freeze, Stage};
-use krake_node_catalog::kinds::manifests_of;
 use krake_node_catalog::records::{self, Assigned, AssignedCopy};
 use krake_node_catalog::{shares, volumes};
 use krake_node_federation::audit;
@@ -115,7 +114,7 @@ impl Adoptions {
         backend: &SiteBackend,
         adoptee: &Adoptee,
     ) -> anyhow::Result<()> {
-        let text = |object: &Value| object["metadata"]["uid"].as_str().map(str::to_owned);
+        let text = |object: &Value| object.view().try_uid().map(str::to_owned);
         let uid: AppUid = text(&adoptee.application).unwrap_or_default().parse()?;
         let listed = adoptee.objects.iter();
         let freeze = Freeze {
@@ -245,7 +244,7 @@ impl Adoptions {
         let application = stored.map(|(object, _)| object).unwrap_or_default();
         let uid = freeze.apps.get(APP).context("the record has no UID")?;
         let observed = backend.driver.observe_one(*uid).await?;
-        let lacking = lacking(manifests_of(&application), observed.as_ref());
+        let lacking = lacking(application.manifests(), observed.as_ref());
         if lacking.is_empty() {
             self.note(namespace, None);
             return Ok(true);

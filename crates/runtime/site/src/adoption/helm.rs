@@ -10,6 +10,7 @@ use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use krake_kube_api::service::body::parse;
+use krake_model::Viewed as _;
 use krake_plain::bundle::is_release;
 use krake_workload::list;
 use serde_json::{Value, json};
@@ -31,7 +32,7 @@ pub(super) struct Newest<'a> {
 pub(super) fn releases<'a>(objects: impl IntoIterator<Item = &'a Value>) -> Vec<Newest<'a>> {
     let records = objects.into_iter().filter(|one| is_release(one));
     let mut records = Vec::from_iter(records.map(|secret| {
-        let label = |key: &str| secret["metadata"]["labels"][key].as_str();
+        let label = |key: &str| secret.view().label(key);
         Newest {
             name: label("name").unwrap_or_default(),
             revision: (label("version").and_then(|text| text.parse().ok())).unwrap_or(0),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use itertools::Itertools as _;
 use krake_driver::Observed;
+use krake_model::Viewed as _;
 use krake_workload::shipped::origin;
 use krake_workload::{digest, title};
 use serde::{Deserialize, Serialize};
@@ -102,7 +103,7 @@ impl Plan {
         let mut by_kind = BTreeMap::<&str, Vec<String>>::new();
         for object in objects {
             let names = by_kind.entry(object["kind"].as_str().unwrap_or_default());
-            let name = object["metadata"]["name"].as_str();
+            let name = object.view().try_name();
             names.or_default().extend(name.map(str::to_owned));
         }
         for (kind, names) in by_kind {

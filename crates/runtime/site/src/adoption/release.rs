@@ -9,24 +9,23 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow};
 use krake_consensus::{Expect, Operation};
 use krake_driver::Release;
-use krake_model::application::{CopyRole, CopyState};
+use krake_model::application::CopyRole;
 use krake_model::command::Action;
 use krake_model::decision::Target;
 use krake_model::phase::Phase;
 use krake_model::plain::APP;
-use krake_model::{AppKey, AppUid, Epoch, GroupId};
+use krake_model::{AppKey, AppUid, Epoch, GroupId, Viewed as _};
 use krake_node_catalog::frozen::{self, Freeze, Stage};
 use krake_node_catalog::kinds::access::{ROLE_BINDINGS, ROLES};
-use krake_node_catalog::kinds::manifests_of;
 use krake_node_catalog::records::{self, Assigned};
 use krake_node_federation::audit;
 use krake_node_objects::plain::jobs;
 use krake_plain::adoption::{binds, handed_back, is_of_helm};
+use krake_plain::bundle;
 use krake_plain::rights::is_for_accounts;
-use krake_plain::{bundle, is_deleted};
 use krake_workload::shipped::is_right;
 use krake_workload::{list, title};
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::time::Instant;
 use tracing::info;
 
@@ -59,8 +58,7 @@ impl App {
     /// Whether a site that answers is still removing an earlier copy.
     fn has_old_copy(&self, assign: &Assigned) -> bool {
         let is_lost = |site: &str| {
-            let mut shown = list(&self.object["status"], "copies").iter();
-            shown.any(|one| one["site"] == site && one["state"] == json!(CopyState::Unknown))
+            (self.object.app_view().copies()).any(|copy| copy.site() == site && copy.is_silent())
         };
         let mut copies = assign.copies.iter();
         copies.any(|copy| copy.role == CopyRole::Deleting && !is_lost(&copy.target.site))
@@ -69,19 +67,19 @@ impl App {
     /// Why it cannot be released from a backend at which it has, or is about to get, a copy.
     fn obstacle(&self, target: &Target) -> Option<String> {
         let name = &self.key.name;
-        let sites = &self.object["spec"]["placement"]["sites"];
+
         let (assign, _) = self.slots.first()?;
         let runs_here = matches!(Phase::of(assign), Phase::Running(copy) if copy.target == *target);
-        if self.slots.len() > 1 || !(sites.is_null() || sites == 1) {
+        if self.slots.len() > 1 || self.object.app_view().is_at_several() {
             Some(format!(
                 "Application {name} runs at several sites: remove its spec.placement.sites, and pin it to {}",
                 target.site
             ))
-        } else if is_deleted(&self.object) {
+        } else if self.object.view().is_deleted() {
             Some(format!(
                 "Application {name} is being deleted: wait until it is gone"
             ))
-        } else if !self.object["spec"]["standby"].is_null() {
+        } else if self.object.app_view().has_standby() {
             Some(format!(
                 "Application {name} has a standby: remove its spec.standby"
             ))
@@ -110,7 +108,7 @@ impl Adoptions {
                 let slots = slots
                     .into_iter()
                     .map(|(_, one, entry)| (one, entry.epoch()));
-                let uid = object["metadata"]["uid"].as_str().unwrap_or_default();
+                let uid = object.view().uid();
                 apps.push(App {
                     key,
                     uid: uid.parse()?,
@@ -229,10 +227,10 @@ impl Adoptions {
     /// The parts of an application whose newest version its copy lacks.
     async fn behind(&self, app: &App, backend: &SiteBackend) -> anyhow::Result<Vec<String>> {
         let observed = backend.driver.observe_one(app.uid).await?;
-        if krake_plain::is_composed(&app.object) {
+        if app.object.app_view().is_composed() {
             let (objects, sent) = (
                 self.plain_objects(&app.key.namespace)?,
-                manifests_of(&app.object),
+                app.object.manifests(),
             );
             let written = objects.values().filter(|one| is_written(one));
             let mut manifests = bundle::of(written, sent);
@@ -263,8 +261,7 @@ impl Adoptions {
             (is_among(&of_pods) || is_of_helm(role)) && !is_among(&of_users)
         });
         rights.extend(of_pods);
-        let uid =
-            |(key, one): (String, Value)| Some((key, one["metadata"]["uid"].as_str()?.to_owned()));
+        let uid = |(key, one): (String, Value)| Some((key, one.view().try_uid()?.to_owned()));
         Ok(rights.into_iter().filter_map(uid).collect())
     }
 
@@ -281,7 +278,7 @@ impl Adoptions {
         ));
         let ordinary = here
             .iter()
-            .filter(|app| !krake_plain::is_composed(&app.object));
+            .filter(|app| !app.object.app_view().is_composed());
         plan.list(ordinary.map(|app| &app.object));
         if freeze.apps.contains_key(APP) {
             let objects = self.plain_objects(namespace)?;

@@ -9,10 +9,11 @@ use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use http::{Request, header};
 use krake_driver::{Contents, Workload};
 use krake_kube_api::Kind;
+use krake_model::Viewed as _;
 use krake_model::keys::{KEEP_VOLUMES, STAY};
 use krake_model::plain::{APP, KINDS, app_of};
 use krake_node_catalog::kinds::access::{QUOTAS, ROLE_BINDINGS, ROLES};
-use krake_node_catalog::kinds::{self, GROUP, manifests_of};
+use krake_node_catalog::kinds::{self, GROUP};
 use krake_node_catalog::records;
 use krake_plain::adoption::{self, Fate};
 use krake_plain::bundle::{self, BYTES_MAX, STORED_BYTES_MAX};
@@ -56,11 +57,10 @@ fn against_releases(
 ) -> Vec<String> {
     let staying = BTreeSet::from_iter(staying.iter().copied().map(title));
     let against = |object: &Value| {
-        let named = object["metadata"]["namespace"].as_str();
+        let named = object.view().try_namespace();
         // Charts bring the definitions of their kinds, and writing a known one changes nothing.
-        let defines = |kind: &Arc<Kind>| {
-            object["metadata"]["name"] == format!("{}.{}", kind.plural, kind.group)
-        };
+        let defines =
+            |kind: &Arc<Kind>| object.view().name() == format!("{}.{}", kind.plural, kind.group);
         if object["kind"] == "CustomResourceDefinition" && kinds.iter().any(defines) {
             None
         } else if staying.contains(&title(object)) {
@@ -135,7 +135,7 @@ impl Adoptions {
                 found["apiVersion"].as_str().unwrap_or_default()
             )));
         };
-        let name = found["metadata"]["name"].as_str().unwrap_or_default();
+        let name = found.view().name();
         let mut written = adoption::written(found);
         if title(found) == "ServiceAccount/default" {
             // A client cannot create this account, because every namespace has it.
@@ -189,7 +189,7 @@ impl Adoptions {
 
     /// The limit of a namespace that an adoption would exceed.
     fn excess(&self, namespace: &str, adoptee: &Adoptee) -> Option<String> {
-        let manifests = manifests_of(&adoptee.application);
+        let manifests = adoptee.application.manifests();
         let bytes = |object: &Value| object.to_string().len();
         let sent: usize = manifests.iter().map(bytes).sum();
         let stored: usize = adoptee.objects.values().map(bytes).sum();
@@ -243,11 +243,11 @@ impl Adoptions {
             Ok(application) => adoptee.application = application,
             Err(why) => return Ok((Plan::refused(why), adoptee)),
         }
-        let uid = adoptee.application["metadata"]["uid"].as_str();
+        let uid = adoptee.application.view().try_uid();
         let workload = Workload::new(
             uid.unwrap_or_default().parse()?,
             app_of(namespace),
-            manifests_of(&adoptee.application).to_vec(),
+            adoptee.application.manifests().to_vec(),
         );
         obstacles.extend(adoption_of(backend)?.obstacles(&workload).await?);
         if obstacles.is_empty() {

@@ -11,8 +11,8 @@ use krake_consensus::Batch;
 use krake_model::application::Assignment;
 use krake_model::several::Bundle;
 use krake_model::volume::KeptReason;
-use krake_model::{AppKey, AppUid, ApplicationSpec, Epoch, GroupId, NodeId};
-use krake_node_catalog::kinds::{spec_of, unsupported, views};
+use krake_model::{AppKey, AppUid, ApplicationSpec, Epoch, GroupId, NodeId, Viewed as _};
+use krake_node_catalog::kinds::{spec_of, unsupported};
 use krake_node_catalog::records::{self, Assigned, Tombstone};
 use krake_node_catalog::sealed::{Refusal, Verified};
 use parking_lot::Mutex;
@@ -262,7 +262,7 @@ fn application_of(
         let history = if falls_back { stored.history()? } else { None };
         let bundle = digest.map_or(Ok(None), |digest| stored.bundle(digest))?;
         let unread = unread.as_ref().map(unsupported);
-        Ok(without_spec(views::of(object)).map(|one| Application {
+        Ok(without_spec(object).map(|one| Application {
             spec,
             unread,
             history,
@@ -274,7 +274,7 @@ fn application_of(
         Ok(application) => Ok((application, None)),
         Err(Refusal::Unreadable(why)) => Err(why),
         Err(refusal) => {
-            let claimed = stored.outline().and_then(|(one, _)| without_spec(one));
+            let claimed = stored.outline().and_then(|(one, _)| without_spec(&one));
             let application = claimed.map(|one| Application {
                 unread: Some(refusal.to_string()),
                 // Without a bundle, the copy would wait for one instead of reporting the refusal.
@@ -286,29 +286,26 @@ fn application_of(
     }
 }
 
-fn without_spec(
-    views::Application { metadata, status }: views::Application,
-) -> Option<Application> {
-    let disposal = match metadata.keeps_volumes() {
+fn without_spec(object: &serde_json::Value) -> Option<Application> {
+    let (metadata, app) = (object.view(), object.app_view());
+    let disposal = match app.keeps_volumes() {
         true => Disposal::Keep(KeptReason::Deleted),
         false => Disposal::Delete,
     };
     Some(Application {
-        uid: metadata.uid?,
-        generation: metadata.generation?,
+        uid: metadata.uid().parse().ok()?,
+        generation: metadata.generation()?,
         spec: ApplicationSpec::default(),
         unread: None,
         deletion: metadata.is_deleted().then_some(disposal),
-        has_claims: status.claims.is_some(),
-        origin: status.origin,
-        confirmed: (metadata.annotations.confirmed_loss.split(','))
-            .map(|id| id.trim().to_owned())
-            .collect(),
-        captured_at: status.standby.captured_at,
+        has_claims: app.has_claims(),
+        origin: app.data_origin().unwrap_or_default(),
+        confirmed: krake_model::loss::confirmed(object),
+        captured_at: app.captured_at().unwrap_or_default(),
         history: None,
         bundle: None,
-        jobs: status.jobs,
-        start_now: metadata.annotations.start_now,
+        jobs: app.jobs().ok().flatten().unwrap_or_default(),
+        start_now: app.start_now().to_owned(),
     })
 }
 

@@ -11,11 +11,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use krake_agent::machine::Machine;
+use krake_agent::requests::{Request, Verdict};
 use krake_agent::reservations::{Room, UNLIMITED, shown};
 use krake_driver::{BackendError, Code, Inventory, Observed, Workload};
 use krake_model::application::Assignment;
 use krake_model::jobs::{JobState, JobStatus};
-use krake_model::{AppKey, AppUid, Resources};
+use krake_model::{AppKey, AppUid, Resources, Viewed as _};
 use krake_node_catalog::clock::now;
 use krake_node_catalog::level::Feature;
 use krake_node_catalog::records::ReportedState;
@@ -158,7 +159,7 @@ impl Capacity {
         open.retain(|job| job.state != JobState::Ended);
         let mut manifests = self.open_manifests(assignment);
         manifests.retain(|manifest| {
-            let is_open = |job: &JobStatus| manifest["metadata"]["name"] == job.name;
+            let is_open = |job: &JobStatus| manifest.view().name() == job.name;
             !has_ended || !JobKind::Job.is(manifest) || open.iter().any(is_open)
         });
         manifests
@@ -259,7 +260,7 @@ impl Capacity {
     fn is_exclusive(&self, app: &AppKey) -> bool {
         self.context.federation.application(app, |stored| {
             let object = stored.application().ok().flatten();
-            object.is_some_and(|object| object["spec"]["failover"]["mode"] == "exclusive")
+            object.is_some_and(|object| object.app_view().is_exclusive())
         })
     }
 
@@ -346,21 +347,20 @@ impl Capacity {
         is_kept: bool,
     ) -> Result<Reply, BackendError> {
         let refused = |reason: String| BackendError::new(Code::Busy, reason);
-        let mut backends = self.context.backends.iter();
-        let backend = backends.find(|backend| backend.name == request.backend);
-        let backend = backend
+        let backend = self
+            .context
+            .backend(&request.backend)
             .ok_or_else(|| refused(format!("this site has no backend `{}`", request.backend)))?;
         let app = AppKey::new(request.app.0, request.app.1);
         if let Some(why) = self.closed(&app, request.uid) {
             return Err(refused(why.to_owned()));
         }
-        let has_to_wait = || {
-            let is_known = backend.reservations.lock().has(&request.uid);
-            let is_new = terms.is_voluntary && !terms.is_agreed && !is_known;
-            is_new && !backend.market.lock().may_come(now())
+        let asked = || Request {
+            terms,
+            is_known: backend.reservations.lock().has(&request.uid),
         };
         // Thousands may wait for their turn, and the driver's checks are requests to the cluster.
-        if has_to_wait() {
+        if asked().has_to_wait(&backend.market.lock(), now()) {
             return Ok(Reply::Later);
         }
         let components: Vec<Value> = serde_json::from_slice(&request.manifests)
@@ -375,33 +375,20 @@ impl Capacity {
         self.keep_apart(&workload.app).map_err(refused)?;
         self.let_queue_go_first(backend, &workload, request.needs)
             .await?;
-        let (promised, is_known) = {
-            let mut table = backend.reservations.lock();
-            table.expire(now());
-            let is_known = table.has(&request.uid);
-            (table.workloads_beside(request.uid), is_known)
-        };
-        if terms.is_agreed && !is_known {
-            return Err(refused("the reservation has ended".to_owned()));
-        }
-        if !is_known {
-            let objection = self.power_objection(backend, &workload, request.needs)(&[]);
-            let is_met = terms.is_for_demand && self.power.is_demand_met();
-            let is_met = is_met.then(|| "its demand for power is met".to_owned());
-            if let Some(why) = objection.or(is_met) {
-                return Err(BackendError::new(Code::NoCapacity, why));
-            }
-        }
-        // Others may have come during the checks.
-        if has_to_wait() {
-            return Ok(Reply::Later);
-        }
-        let is_bid = terms.is_voluntary && !is_known && terms.budget.is_some();
+        backend.reservations.lock().expire(now());
+        let promised = backend.reservations.lock().workloads_beside(request.uid);
+        let asked = asked();
+        let objection = || self.power_objection(backend, &workload, request.needs)(&[]);
+        let power = (
+            (!asked.is_known).then(objection).flatten(),
+            terms.is_for_demand && self.power.is_demand_met(),
+        );
         let pods = inventory.total.pods.saturating_sub(inventory.free.pods);
-        if is_bid && !backend.market.lock().takes_bid(pods, now()) {
-            return Err(refused(
-                "too many applications bid for capacity here".to_owned(),
-            ));
+        let verdict = asked.verdict(&mut backend.market.lock(), power, pods, now());
+        match verdict {
+            Verdict::Look => {}
+            Verdict::Later => return Ok(Reply::Later),
+            Verdict::Refuse(why) => return Err(refused(why)),
         }
         let asking = Asking {
             backend,
@@ -438,7 +425,7 @@ impl Capacity {
             reserved
         });
         reserved.map_err(|error| refused(error.to_string()))?;
-        if terms.is_voluntary && !is_known {
+        if asked.is_new_move() {
             backend.market.lock().comes(now());
         }
         Ok(Reply::Reserved)

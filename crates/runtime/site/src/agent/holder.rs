@@ -19,9 +19,8 @@ use krake_model::assignment::Assigned;
 use krake_model::keys::OBJECT;
 use krake_model::several::{JobsAt, Variant};
 use krake_model::volume::KeptReason;
-use krake_model::{AppKey, AppUid, loss};
+use krake_model::{AppKey, AppUid, Viewed as _, loss};
 use krake_node_catalog::controller::Queue;
-use krake_node_catalog::kinds::manifests_of;
 use krake_node_catalog::sealed::{Refusal, View, recorded};
 use krake_owner::transfers::loss_id;
 use krake_seal::signed::Signed;
@@ -303,7 +302,8 @@ impl Holder {
             if !has_secrets(one) {
                 return true;
             }
-            let own = manifests_of(&signed)
+            let own = signed
+                .manifests()
                 .iter()
                 .find(|own| title(own) == title(one));
             let Some((own, keys)) = own.zip(held.keys.as_ref()) else {

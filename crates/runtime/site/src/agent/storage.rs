@@ -11,7 +11,7 @@ use krake_driver::{BackendError, Claim, Code, VolumeChange};
 use krake_model::application::Assignment;
 use krake_model::decision::Target;
 use krake_model::volume::KeptVolume;
-use krake_model::{AppKey, GroupId, plain};
+use krake_model::{AppKey, GroupId, Viewed as _, plain};
 use krake_node_catalog::clock::now;
 use krake_node_catalog::controller::{ALL, Queue, Reconciler, Requeue};
 use krake_node_catalog::level::Feature;
@@ -198,7 +198,7 @@ impl Storage {
             .context
             .federation
             .application(app, |one| one.object(&key).ok()?);
-        stored.is_some_and(|claim| krake_plain::is_deleted(&claim) && !is_protected(&claim))
+        stored.is_some_and(|claim| claim.view().is_deleted() && !is_protected(&claim))
     }
 
     /// Keeps the claims that the next manifests lack, and decides about kept ones that they name.

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use krake_kube_api::{Kind, MemoryStore};
+use krake_model::Viewed as _;
 use krake_plain::endpoints::{endpoints, slices};
 use serde_json::Value;
 
 use super::mirror::{Mirror, new_store, objects_in, replace};
-use super::names::{Named, text};
+use super::names::Named;
 
 /// The shortest time between two comparisons while a client watches.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -46,12 +47,12 @@ impl Endpoints {
         let all = self.pods.objects(namespace).await;
         let mut pods = BTreeMap::<&str, Vec<&Value>>::new();
         for pod in &all {
-            pods.entry(text(pod, "namespace")).or_default().push(pod);
+            pods.entry(pod.view().namespace()).or_default().push(pod);
         }
         let services = krake_kube_kinds::find("Service").into_iter();
         let mut now = BTreeMap::<String, Named>::new();
         for service in services.flat_map(|kind| self.pods.in_catalog(&kind, namespace)) {
-            let place = text(&service, "namespace");
+            let place = service.view().namespace();
             let pods = pods.get(place).map_or(&[][..], Vec::as_slice);
             let objects = match kind.group.is_empty() {
                 true => Vec::from_iter(endpoints(&service, pods)),
@@ -59,7 +60,7 @@ impl Endpoints {
             };
             let named = objects
                 .into_iter()
-                .map(|one| (text(&one, "name").to_owned(), one));
+                .map(|one| (one.view().name().to_owned(), one));
             now.entry(place.to_owned()).or_default().extend(named);
         }
         let before = objects_in(&self.store, kind, namespace).await;

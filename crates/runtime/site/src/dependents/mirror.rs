@@ -8,6 +8,7 @@ use futures::future::join_all;
 use krake_driver::DependentKind;
 use krake_kube_api::store::revision_of;
 use krake_kube_api::{ApiError, Freshness, Kind, MemoryStore, Scope, Store as _};
+use krake_model::Viewed as _;
 use krake_model::application::CopyRole;
 use krake_model::keys::{APP_LABEL, SITE};
 use krake_node_catalog::clock::now;
@@ -17,7 +18,7 @@ use krake_plain::owners::Owners;
 use parking_lot::Mutex;
 use serde_json::Value;
 
-use super::names::{Named, Origin, join, name_jobs, named, shown, text};
+use super::names::{Named, Origin, join, name_jobs, named, shown};
 use super::sites::Sites;
 use crate::pods::Listed;
 
@@ -120,7 +121,7 @@ impl Mirror {
     pub async fn find(&self, namespace: &str, name: &str) -> Result<Arc<Value>, ApiError> {
         let (group, plural) = (self.of.group(), self.of.plural());
         let mut objects = self.objects(Some(namespace)).await;
-        if let Some(shown) = objects.iter().find(|one| text(one, "name") == name) {
+        if let Some(shown) = objects.iter().find(|one| one.view().name() == name) {
             return Ok(Arc::clone(shown));
         }
         // An object loses the site in its name when its namesake is deleted.
@@ -130,7 +131,7 @@ impl Mirror {
             [] => Err(ApiError::not_found(group, plural, name)),
             [only] => Ok(Arc::clone(only)),
             several => {
-                let names = Vec::from_iter(several.iter().map(|one| text(one, "name")));
+                let names = Vec::from_iter(several.iter().map(|one| one.view().name()));
                 let text = format!(
                     "several sites have {plural} with the name {name:?}: use one of {}",
                     names.join(", ")
@@ -216,7 +217,7 @@ impl Mirror {
                     node,
                     site: site.clone(),
                     backend,
-                    name: text(&object, "name").to_owned(),
+                    name: object.view().name().to_owned(),
                 };
                 let object = shown(object, &app, &origin);
                 objects.push((origin, object));
@@ -236,7 +237,7 @@ impl Mirror {
             }
         }
         for (origin, object) in objects {
-            let namespace = text(&object, "namespace").to_owned();
+            let namespace = object.view().namespace().to_owned();
             found.entry(namespace).or_default().push((origin, object));
         }
         warnings
@@ -252,7 +253,7 @@ impl Mirror {
     ) -> Named {
         let kinds = self.owners.iter();
         let listed = Vec::from_iter(kinds.flat_map(|kind| self.in_catalog(kind, Some(namespace))));
-        let uids = listed.iter().map(|one| text(one, "uid").to_owned());
+        let uids = listed.iter().map(|one| one.view().uid().to_owned());
         let (uids, mut owners) = (uids.collect(), Owners::new(listed));
         for (_, object) in &mut objects {
             let app = object["metadata"]["labels"][APP_LABEL].clone();
@@ -273,7 +274,7 @@ impl Mirror {
     /// Whether a pod is at a silent site that its application has left. Its successor gets its
     /// name.
     fn is_left(&self, namespace: &str, origin: &Origin, pod: &Value) -> bool {
-        let app = pod["metadata"]["labels"][APP_LABEL].as_str();
+        let app = pod.view().label(APP_LABEL);
         let Some(app) = app.filter(|_| pod["status"]["phase"] == "Unknown") else {
             return false;
         };
@@ -289,7 +290,8 @@ impl Mirror {
         let found = self.found.lock().await;
         let mut stored = BTreeMap::<String, Named>::new();
         for object in self.in_catalog(&self.kind, namespace) {
-            let [namespace, name] = ["namespace", "name"].map(|it| text(&object, it).to_owned());
+            let [namespace, name] =
+                [object.view().namespace(), object.view().name()].map(str::to_owned);
             stored.entry(namespace).or_default().insert(name, object);
         }
         let (mut all, none) = (BTreeMap::new(), Named::new());
@@ -323,7 +325,7 @@ impl Mirror {
             let is_asked = |namespace: &str| asked.contains(&Some(namespace.to_owned()));
             found.retain(|namespace, _| is_asked(namespace));
             let mut objects = self.objects(None).await;
-            objects.retain(|object| !is_asked(text(object, "namespace")));
+            objects.retain(|object| !is_asked(object.view().namespace()));
             replace(&self.store, &self.kind, objects, BTreeMap::new()).await;
         }
     }
@@ -353,9 +355,9 @@ pub(super) async fn replace(
     mut now: BTreeMap<String, Named>,
 ) {
     for old in before {
-        let (namespace, name) = (text(&old, "namespace"), text(&old, "name"));
+        let (namespace, name) = (old.view().namespace(), old.view().name());
         // A watch must see the end of an object, also if another one has its name by now.
-        let is_same = |new: &Value| text(new, "uid") == text(&old, "uid");
+        let is_same = |new: &Value| new.view().uid() == old.view().uid();
         let objects = now.get_mut(namespace);
         let objects = objects.filter(|objects| objects.get(name).is_some_and(is_same));
         let Some(mut new) = objects.and_then(|objects| objects.remove(name)) else {

@@ -3,8 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use krake_model::keys::{APP_LABEL, OBJECT, ORIGIN, SITE_LABEL};
-use krake_model::{AppKey, NodeId};
-use krake_workload::list;
+use krake_model::{AppKey, NodeId, Viewed as _};
 use krake_workload::shipped::has_ended;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -30,17 +29,13 @@ pub struct Origin {
 impl Origin {
     /// The origin of a mirrored object. `None` if only the catalog has it.
     pub fn of(object: &Value) -> Option<Self> {
-        serde_json::from_str(object["metadata"]["annotations"][ORIGIN].as_str()?).ok()
+        serde_json::from_str(object.view().annotation(ORIGIN)?).ok()
     }
 
     /// The names under which users may see the object, from the shortest to the longest.
     pub fn names(&self) -> [String; 3] {
         shown_names(&self.name, &self.site, &self.backend)
     }
-}
-
-pub(super) fn text<'a>(object: &'a Value, field: &str) -> &'a str {
-    object["metadata"][field].as_str().unwrap_or_default()
 }
 
 /// An object as users see it: in its namespace of the federation, with its application and site.
@@ -84,7 +79,7 @@ pub(super) fn named(objects: Vec<(Origin, Value)>, taken: &Named) -> Named {
 /// `listed` has the UIDs of the Jobs in the catalog.
 pub(super) fn name_jobs(pods: &mut [(Origin, Value)], listed: &BTreeSet<String>) {
     let job_of = |(origin, pod): &(Origin, Value)| {
-        let owner = list(&pod["metadata"], "ownerReferences").first()?;
+        let owner = pod.view().owners().first()?;
         let name = owner["name"].as_str()?.to_owned();
         let is_mirrored = owner["kind"] == "Job" && !listed.contains(owner["uid"].as_str()?);
         is_mirrored.then(|| Origin {
@@ -107,9 +102,9 @@ pub(super) fn join(objects: &mut Named, mut stored: Value) {
         // Its user may have copied this from a dependent.
         all.remove(ORIGIN);
     }
-    let name = text(&stored, "name").to_owned();
+    let name = stored.view().name().to_owned();
     let is_it = |pod: &Value| {
-        pod["kind"] == "Pod" && pod["metadata"]["annotations"][OBJECT] == stored["metadata"]["uid"]
+        pod["kind"] == "Pod" && pod["metadata"]["annotations"][OBJECT] == stored.view().uid()
     };
     let namesakes = objects.range(name.clone()..);
     let mut namesakes = namesakes.take_while(|(other, _)| other.starts_with(&name));

@@ -11,7 +11,7 @@ use krake_access::rbac::Wanted;
 use krake_driver::{Alteration, Backend, BackendError, Dependent, DependentKind, Instance};
 use krake_kube_api::ApiError;
 use krake_kube_api::service::failure;
-use krake_model::AppKey;
+use krake_model::{AppKey, Viewed as _};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tracing::info;
@@ -137,9 +137,9 @@ impl Site {
         let driver = self.driver(&backend).ok_or_else(missing)?;
         let found = dependents(driver, kind, (Some(&namespace), Some(&name))).await;
         let found = found.map_err(|error| self.failed(&error))?.into_iter();
-        let object = found.map(|one| one.object).find(|object| {
-            object["metadata"]["uid"] == order.uid && object["metadata"]["name"] == name
-        });
+        let object = found
+            .map(|one| one.object)
+            .find(|object| object.view().uid() == order.uid && object.view().name() == name);
         let object = object.ok_or_else(missing)?;
         if kind == DependentKind::Pod {
             require_controller(&object)?;

@@ -6,7 +6,7 @@ use krake_driver::PodTime;
 use krake_model::application::CopyRole;
 use krake_model::decision::Trigger;
 use krake_model::plain::app_of;
-use krake_model::{AppKey, AppUid, Timestamp};
+use krake_model::{AppKey, AppUid, Timestamp, Viewed as _};
 use krake_node_catalog::kinds::{spec_of, views};
 use krake_node_catalog::records;
 use krake_node_federation::federation::Federation;
@@ -124,7 +124,7 @@ impl Surroundings<'_> {
             Payer::Job(uid, job) => (self.history(uid, &app, &object), Some(job.waited)),
             Payer::Pool(waited) => (Some(Resident::default()), Some(waited)),
         };
-        let is_deleted = object.is_null() || !object["metadata"]["deletionTimestamp"].is_null();
+        let is_deleted = object.is_null() || object.view().is_deleted();
         let resident = Resident {
             // Without its policy, nothing may count as saved.
             allowed: match object.is_null() {

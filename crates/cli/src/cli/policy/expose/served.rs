@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use krake_model::Viewed as _;
 use krake_model::application::{ApplicationStatus, CopyRole, CopyState};
 use krake_model::condition::ConditionType;
 use krake_model::served::{Served, ServedState};
@@ -10,7 +11,7 @@ use serde::Deserialize as _;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-use super::{ADDRESS_TIME, INTERVAL, Named, manifests};
+use super::{ADDRESS_TIME, INTERVAL, Named};
 use crate::cli::exit::Exit;
 use crate::cli::report::{Outcome, Report};
 use crate::cli::session::Session;
@@ -72,13 +73,13 @@ fn worst_way(status: &ApplicationStatus, (named, port): Meant<'_>) -> Option<(St
 }
 
 fn outlook(app: &Value, meant @ (named, port): Meant<'_>) -> Outlook {
-    let (Named { key, name }, manifests) = (named, manifests(app));
+    let (Named { key, name }, manifests) = (named, app.manifests());
     let status = ApplicationStatus::deserialize(&app["status"]).unwrap_or_default();
     if !named.is_in(app) {
         let help = "install it, or correct its name".to_owned();
         return Outlook::Fails(format!("there is no {key} {name}"), Some(help));
     }
-    let is_current = status.observed_generation == app["metadata"]["generation"].as_i64();
+    let is_current = status.observed_generation == app.view().generation();
     match (status.condition(&ConditionType::Exposed)).filter(|_| is_current) {
         Some(exposed) if exposed.status == "True" => {}
         Some(exposed) => return Outlook::Fails(exposed.message.clone(), None),

@@ -3,7 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use krake_node_catalog::kinds::manifests_of;
+use krake_model::AppView;
+use krake_model::Viewed as _;
 use krake_workload::hooks::HOOK;
 use krake_workload::machines::resized;
 use krake_workload::pods::{pods_of, spec_in};
@@ -26,7 +27,7 @@ const VARIABLES: [Variable; 2] = [
     Variable {
         name: "KRAKE_EPOCH",
         setting: |spec| {
-            (spec["failover"]["mode"] == "exclusive").then_some("spec.failover.mode: exclusive")
+            (AppView::of_spec(spec).is_exclusive()).then_some("spec.failover.mode: exclusive")
         },
         reaches: |manifest| spec_in(manifest).is_some(),
     },
@@ -62,15 +63,16 @@ fn replaces_pods(manifest: &Value) -> bool {
         && spec["replicas"] != 0
         && spec["paused"] != true
         && spec["updateStrategy"]["type"] != "OnDelete"
-        && manifest["metadata"]["annotations"][HOOK].is_null()
+        && !manifest.view().has(HOOK)
 }
 
 /// The warnings for a change from `old` to `new`.
 pub(super) fn of_change(old: &Value, new: &Value) -> Vec<String> {
-    if list(&old["status"], "copies").is_empty() {
+    if old.app_view().copies().count() == 0 {
         return Vec::new();
     }
-    let before = manifests_of(old)
+    let before = old
+        .manifests()
         .iter()
         .filter(|one| one["spec"]["replicas"] != 0);
     let running: BTreeSet<String> = before.map(title).collect();
@@ -81,7 +83,8 @@ pub(super) fn of_change(old: &Value, new: &Value) -> Vec<String> {
             [Some(setting), None] => ("removing", setting, "lose"),
             _ => return None,
         };
-        let changed = manifests_of(new)
+        let changed = new
+            .manifests()
             .iter()
             .filter(|one| replaces_pods(one) && (variable.reaches)(one));
         let names: Vec<String> = changed
@@ -99,7 +102,7 @@ pub(super) fn of_change(old: &Value, new: &Value) -> Vec<String> {
             variable.name
         ))
     };
-    let machines = resized(manifests_of(old), manifests_of(new)).into_iter();
+    let machines = resized(old.manifests(), new.manifests()).into_iter();
     let machines = machines.map(|(_, machine)| {
         let title = machine.title();
         format!(

@@ -13,7 +13,7 @@ use krake_model::application::CopyRole;
 use krake_model::assignment::Assigned;
 use krake_model::decision::Target;
 use krake_model::transfer::Motive;
-use krake_model::{AppKey, AppUid, Resources};
+use krake_model::{AppKey, AppUid, Resources, Viewed as _};
 use krake_node_catalog::level::Feature;
 use krake_placement::queue::Call;
 use krake_workload::jobs::JobSettings;
@@ -129,7 +129,7 @@ impl Capacity {
         let all = self.power.job_draws().into_iter().filter_map(|(id, job)| {
             let mut manifests = residents.get(&job.uid)?.workload.components.iter();
             let manifest =
-                manifests.find(|one| one["metadata"]["name"] == job.name && is_stoppable(one))?;
+                manifests.find(|one| one.view().name() == job.name && is_stoppable(one))?;
             Some((id, (job, manifest)))
         });
         let is_allowed = Feature::Batches.is_allowed(&self.context.federation.catalog);

@@ -6,12 +6,12 @@ use krake_agent::orders::Run;
 use krake_agent::transfers::Duty;
 use krake_agent::volumes::Reuse;
 use krake_driver::{BackendError, Code, HeldTransfer, Side};
-use krake_model::AppKey;
 use krake_model::application::{Assignment, PinVolumes};
 use krake_model::command::Action;
 use krake_model::decision::Target;
 use krake_model::transfer::{Stage, TransferReport};
 use krake_model::volume::{KeptVolume, VolumeSpec};
+use krake_model::{AppKey, Viewed as _};
 use krake_node_catalog::clock::now;
 use krake_node_catalog::kinds::spec_of;
 use krake_node_catalog::sealed::Holding;
@@ -301,7 +301,7 @@ impl Holder {
     ) -> Result<(), String> {
         let (app, own) = (&held.app, holding.custody(&held.app.name));
         let is_unwanted = holding.view(&self.context.federation.catalog, app, |view| {
-            let has_none = |object: serde_json::Value| object["spec"]["standby"].is_null();
+            let has_none = |object: serde_json::Value| !object.app_view().has_standby();
             view.whole.deletes(&of_application(held.uid))
                 || view.application().is_some_and(has_none)
         });

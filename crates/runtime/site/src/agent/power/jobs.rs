@@ -5,7 +5,7 @@ use std::slice::from_ref;
 
 use krake_agent::power::{Draw, Schedule, objection};
 use krake_driver::{PodTime, TimedJob};
-use krake_model::{AppUid, Timestamp};
+use krake_model::{AppUid, Timestamp, Viewed as _};
 use krake_node_catalog::clock::now;
 use krake_savings::{Size, Watts};
 use krake_workload::jobs::{JobSettings, JobView, known_duration};
@@ -38,10 +38,6 @@ pub(crate) struct JobDraw {
 /// The identity under which such a Job counts beside the applications.
 fn id_of(uid: AppUid, name: &str) -> AppUid {
     account_named(&format!("{uid}/{name}"))
-}
-
-fn name_of(manifest: &Value) -> &str {
-    manifest["metadata"]["name"].as_str().unwrap_or_default()
 }
 
 /// What a Job or a run of a CronJob draws if it starts at a time.
@@ -160,7 +156,7 @@ impl Power {
             return None;
         };
         let limit = limit.lowest(now(), end_of(now(), known_duration(from_ref(widest))));
-        let is_narrow = |job: &JobDraw| wide.iter().all(|one| name_of(one.2) != job.name);
+        let is_narrow = |job: &JobDraw| wide.iter().all(|one| one.2.view().name() != job.name);
         let jobs = self.job_draws().into_values();
         let jobs = jobs.filter(|job| job.uid == uid && is_narrow(job));
         let rest = jobs.fold(levers.without_jobs(manifests), |sum, job| sum + job.watts);
@@ -197,7 +193,7 @@ impl Power {
         let levers = self.levers.lock().clone();
         let (limit, jobs) = (levers.limit.clone()?, self.job_draws());
         let mut draws = Vec::from_iter(running.map(|one| {
-            let job = jobs.get(&id_of(uid, name_of(one)));
+            let job = jobs.get(&id_of(uid, one.view().name()));
             draw_from(&levers, one, job.map_or_else(now, |job| job.since))
         }));
         let _turn = self.granting.lock();

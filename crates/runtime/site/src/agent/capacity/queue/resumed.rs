@@ -3,10 +3,9 @@
 //! The site keeps the ticket itself. Its ledger has the suspended version until the ticket is called.
 
 use krake_model::application::Assignment;
-use krake_model::{AppUid, Timestamp};
+use krake_model::{AppUid, Viewed as _};
 use krake_placement::queue::{Rank, Standing, Ticket, priority_of};
 use krake_workload::needs::needs_of;
-use serde::Deserialize as _;
 
 use crate::agent::SiteBackend;
 use crate::agent::capacity::Capacity;
@@ -46,7 +45,7 @@ impl Capacity {
         (!is_free_to_go).then_some(())?;
         let created = self.context.federation.application(&next.app, |stored| {
             let application = stored.application().ok()??;
-            Timestamp::deserialize(&application["metadata"]["creationTimestamp"]).ok()
+            application.view().created()
         });
         let ticket = Ticket {
             uid,

@@ -4,24 +4,21 @@
 //! label tells it from a Job that its user or a lease has suspended. All state is in the Jobs, so a
 //! restart of the node changes nothing.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
-use krake_driver::{BackendError, DependentKind, Hold, JobOrder, TimedJob, Workload};
+use krake_driver::{BackendError, JobOrder, TimedJob, Workload};
 use krake_model::jobs::{JobState, JobStatus};
 use krake_model::keys::{STARTED, WAITING};
-use krake_model::{AppUid, Timestamp};
+use krake_model::{AppUid, Timestamp, Viewed as _};
 use krake_workload::jobs::{JobKind, JobSettings, JobView, Suspension, is_passive};
-use krake_workload::list;
-use kube::api::{Api, DynamicObject, ListParams, Patch, PatchParams};
+use kube::api::{Api, DynamicObject, Patch, PatchParams};
 use serde::Deserialize as _;
 use serde_json::{Value, json};
-use tracing::debug;
 
-use super::ended::job_named;
-use super::fingerprint::{fingerprint, uid};
-use super::{Inner, Known};
+use super::{Jobs, job_named, of_kind};
+use crate::backend::fingerprint::fingerprint;
+use crate::backend::{Inner, Known};
+use crate::cache::Cache;
 use crate::cluster::{call, write};
 use crate::leases::is_waiting;
 use crate::ledger::{Ledger, ObjectRef};
@@ -30,32 +27,21 @@ use crate::readiness::Health;
 /// The field manager of a start. An apply then leaves these fields alone.
 const MANAGER: &str = "krake-start";
 
-/// The Jobs of an application's CronJobs, by the UID of the CronJob.
-pub(super) type Runs = BTreeMap<String, Listed>;
-
-/// The Jobs of one CronJob.
-#[derive(Debug, Clone)]
-pub(super) struct Listed {
-    /// The version of the CronJob for which they were read. It changes when a run begins or ends.
-    version: Value,
-    jobs: Vec<TimedJob>,
-}
-
 fn time(value: &Value) -> Option<Timestamp> {
     Timestamp::deserialize(value).ok()
 }
 
 fn started(job: &Value) -> Option<JobStatus> {
-    serde_json::from_str(job["metadata"]["annotations"][STARTED].as_str()?).ok()
+    serde_json::from_str(job.view().annotation(STARTED)?).ok()
 }
 
 /// The health of an object that may be a Job that waits, or has waited.
 ///
 /// Beside other workloads, such a Job counts as little as the run of a CronJob, unless it fails.
 /// An application that has only Jobs is not complete while one waits.
-pub(super) fn health(ledger: &Ledger, usual: Health, job: &Value) -> Health {
+pub(crate) fn health(ledger: &Ledger, usual: Health, job: &Value) -> Health {
     let waits = is_waiting(job);
-    if usual.broken || !waits && job["metadata"]["annotations"][STARTED].is_null() {
+    if usual.broken || !waits && !job.view().has(STARTED) {
         return usual;
     }
     let mut objects = ledger.objects.iter();
@@ -78,17 +64,17 @@ fn timed(job: &Value, component: &ObjectRef) -> Option<TimedJob> {
     let view = JobView::live(JobKind::Job, job);
     let state = match view.suspension() {
         _ if view.end().is_some() => JobState::Ended,
-        _ if !job["metadata"]["deletionTimestamp"].is_null() => return None,
+        _ if job.view().is_deleted() => return None,
         None => JobState::Started,
         Some(Suspension::Site) => JobState::Waiting,
         Some(Suspension::User | Suspension::Kueue | Suspension::Lease) => return None,
     };
     Some(TimedJob {
-        name: job["metadata"]["name"].as_str()?.to_owned(),
+        name: job.view().try_name()?.to_owned(),
         component: format!("{}/{}", component.kind, component.name),
         state,
         width: job["spec"]["parallelism"].as_u64().unwrap_or(1),
-        created: time(&job["metadata"]["creationTimestamp"])?,
+        created: job.view().created()?,
         measured: None,
         is_paused: false,
         started: started(job),
@@ -96,12 +82,8 @@ fn timed(job: &Value, component: &ObjectRef) -> Option<TimedJob> {
 }
 
 /// The runs of a CronJob among the Jobs of its namespace.
-fn runs_of(object: &ObjectRef, cron: &Value, jobs: &[Value]) -> Vec<TimedJob> {
-    let is_own = |job: &&Value| {
-        let mut owners = list(&job["metadata"], "ownerReferences").iter();
-        owners.any(|owner| owner["uid"] == uid(cron))
-    };
-    let own = jobs.iter().filter(is_own);
+pub(super) fn runs_of(object: &ObjectRef, cron: &Value, jobs: &[Value]) -> Vec<TimedJob> {
+    let own = jobs.iter().filter(|job| job.view().is_owned_by(cron));
     // Only a Job that has succeeded has a `completionTime`.
     let lasted = own.clone().filter_map(|job| {
         let [from, to] = ["startTime", "completionTime"].map(|field| time(&job["status"][field]));
@@ -131,14 +113,14 @@ fn suspend(job: &mut Value) {
 }
 
 /// The order for an object. Most objects have none.
-pub(super) fn order_of(workload: &Workload, object: &ObjectRef) -> JobOrder {
+pub(crate) fn order_of(workload: &Workload, object: &ObjectRef) -> JobOrder {
     let kind = JobKind::named(&object.api_version, &object.kind);
     let order = kind.and_then(|kind| workload.jobs.get(&kind.title(&object.name)));
     order.copied().unwrap_or_default()
 }
 
 /// Changes the manifest of a Job or a CronJob as its order says.
-pub(super) async fn obey(
+pub(crate) async fn obey(
     order: JobOrder,
     api: &Api<DynamicObject>,
     object: &ObjectRef,
@@ -164,95 +146,35 @@ pub(super) async fn obey(
         let present = present.filter(|_| suspension != Some(Suspension::Site));
         manifest["spec"]["parallelism"] = width.max(present.unwrap_or(0)).min(count).into();
     }
-    let waits = match suspension {
-        None => live.is_null(),
-        Some(Suspension::Site) => true,
-        Some(Suspension::User | Suspension::Kueue) => order.hold == Some(Hold::Power),
-        Some(Suspension::Lease) => false,
-    };
-    if order.hold.is_some() && waits {
+    if order.suspends(&live) {
         suspend(manifest);
     }
     Ok(())
 }
 
-impl Inner {
-    /// The objects of a kind of the group `batch` that an application has.
-    fn batch<'a>(
-        &'a self,
-        known: &'a Known,
-        kind: JobKind,
-    ) -> impl Iterator<Item = (&'a ObjectRef, Arc<Value>)> {
-        let ledger = &known.ledger;
-        let objects = ledger.objects.iter();
-        let objects = objects.filter(move |object| object.has_kind(kind));
-        objects.filter_map(|one| Some((one, self.cache.get(ledger.uid, one, &ledger.namespace)?)))
-    }
-
+impl Jobs {
     /// The Jobs of an application that may wait.
-    pub(super) fn timed_jobs(&self, known: &Known) -> Vec<TimedJob> {
-        let jobs = self.batch(known, JobKind::Job);
+    pub(crate) fn timed(&self, cache: &Cache, ledger: &Ledger) -> Vec<TimedJob> {
+        let jobs = of_kind(cache, ledger, JobKind::Job);
         let jobs =
             jobs.filter(|(_, job)| JobSettings::of(job).timing().is_some() || is_waiting(job));
-        let runs = known.runs.values().flat_map(|listed| &listed.jobs);
-        jobs.filter_map(|(object, job)| timed(&job, object))
-            .chain(runs.cloned())
-            .collect()
-    }
-
-    /// Reads the Jobs of the CronJobs that may wait, if they have changed. The Jobs of any other
-    /// CronJob are read once, because it may have lost its annotation while a run waited.
-    pub(super) async fn look_at_waiting_runs(&self, app: AppUid) {
-        let (crons, place) = {
-            let mut all = self.known.lock();
-            let Some(known) = all.get_mut(&app) else {
-                return;
-            };
-            let crons = self.batch(known, JobKind::CronJob);
-            let mut crons = Vec::from_iter(crons.map(|(object, cron)| (object.clone(), cron)));
-            let runs = &mut known.runs;
-            runs.retain(|known, _| crons.iter().any(|(_, cron)| uid(cron) == known));
-            crons.retain(|(_, cron)| {
-                let may_wait =
-                    JobView::live(JobKind::CronJob, cron).suspension() == Some(Suspension::Site);
-                match runs.get(uid(cron)) {
-                    None => may_wait || !list(&cron["status"], "active").is_empty(),
-                    Some(listed) => {
-                        (may_wait || !listed.jobs.is_empty())
-                            && listed.version != cron["metadata"]["resourceVersion"]
-                    }
-                }
-            });
-            (crons, known.ledger.namespace.clone())
-        };
-        if crons.is_empty() {
-            return;
+        let mut all = Vec::from_iter(jobs.filter_map(|(object, job)| timed(&job, object)));
+        if let Some(crons) = self.runs.lock().get(&ledger.uid) {
+            all.extend(crons.values().flat_map(|runs| &runs.waiting).cloned());
         }
-        let read = async {
-            let api = self.api_for_dependents(DependentKind::Job, &place).await?;
-            call("listing Jobs", api.list(&ListParams::default())).await
-        };
-        let jobs: Vec<Value> = match read.await {
-            Ok(jobs) => jobs.iter().map(|job| json!(job)).collect(),
-            Err(error) => return debug!(%error, "whether runs of CronJobs wait is not known"),
-        };
-        if let Some(known) = self.known.lock().get_mut(&app) {
-            for (object, cron) in crons {
-                let listed = Listed {
-                    version: cron["metadata"]["resourceVersion"].clone(),
-                    jobs: runs_of(&object, &cron, &jobs),
-                };
-                known.runs.insert(uid(&cron).to_owned(), listed);
-            }
-        }
+        all
     }
+}
 
-    pub(super) async fn start_job(&self, app: AppUid, job: &JobStatus) -> Result<(), BackendError> {
+impl Inner {
+    pub(in crate::backend) async fn start_job(
+        &self,
+        app: AppUid,
+        job: &JobStatus,
+    ) -> Result<(), BackendError> {
         let place = self.known.lock().get(&app).and_then(|known| {
-            let is_own = self
-                .timed_jobs(known)
-                .iter()
-                .any(|one| one.name == job.name);
+            let timed = self.jobs.timed(&self.cache, &known.ledger);
+            let is_own = timed.iter().any(|timed| timed.name == job.name);
             is_own.then(|| known.ledger.namespace.clone())
         });
         let Some(place) = place else {
@@ -273,11 +195,10 @@ impl Inner {
         Ok(())
     }
 
-    pub(super) async fn stop_job(&self, app: AppUid, name: &str) -> Result<(), BackendError> {
+    pub(crate) async fn stop_job(&self, app: AppUid, name: &str) -> Result<(), BackendError> {
         let place = self.known.lock().get(&app).and_then(|known| {
-            let is_own = self
-                .batch(known, JobKind::Job)
-                .any(|(one, _)| one.name == name);
+            let is_own =
+                of_kind(&self.cache, &known.ledger, JobKind::Job).any(|(job, _)| job.name == name);
             is_own.then(|| known.ledger.namespace.clone())
         });
         let Some(place) = place else {
@@ -300,14 +221,14 @@ impl Inner {
         needs: fn(&Value) -> bool,
         mut patch: Value,
     ) -> Result<(), BackendError> {
-        let api = self.api_for_dependents(DependentKind::Job, place).await?;
+        let api = self.cluster.jobs(place).await?;
         let (what, object) = (format!("changing Job/{name}"), job_named(name));
         let live = json!(call(&what, api.get_opt(name)).await?);
         let is_intact = |known: &Known| !known.drifted && !known.has_changed(&object, &live);
         let was_intact = self.known.lock().get(&app).is_some_and(is_intact);
         let mut changed = None;
         if !live.is_null() && needs(&live) {
-            patch["metadata"]["uid"] = uid(&live).into();
+            patch["metadata"]["uid"] = live.view().uid().into();
             let params = PatchParams {
                 field_manager: Some(MANAGER.to_owned()),
                 ..PatchParams::default()
@@ -315,9 +236,7 @@ impl Inner {
             changed = Some(write(&what, api.patch(name, &params, &Patch::Merge(patch))).await?);
         }
         if let Some(known) = self.known.lock().get_mut(&app) {
-            // The start of a run does not change its CronJob.
-            let lists = known.runs.values_mut();
-            lists.for_each(|listed| listed.version = Value::Null);
+            self.jobs.outdate(app);
             if let Some(changed) = changed.filter(|_| was_intact && !known.applying)
                 && let Some(applied) = known.applied.get_mut(&object)
             {

@@ -1,42 +1,46 @@
-//! Finds the CronJobs whose runs fail. A CronJob's own status does not say so while a Job is
-//! active, and with retries one may always be.
+//! Reads the runs of CronJobs: which wait, and which fail. A CronJob's own status shows no failure
+//! while a Job is active, and with retries one may always be.
 //!
 //! The copy stays ready: another site would not help, and a corrected version may not run for days.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use krake_driver::DependentKind;
-use krake_model::AppUid;
+use krake_driver::TimedJob;
 use krake_model::cause::{Warning, WarningKind};
 use krake_model::condition::EventReason;
-use krake_workload::jobs::{JobEnd, JobKind, JobView};
+use krake_model::{AppUid, Viewed as _};
+use krake_workload::jobs::{JobEnd, JobKind, JobView, Suspension};
 use krake_workload::list;
 use kube::api::ListParams;
 use serde_json::{Value, json};
 use tracing::debug;
 
-use super::ended::job_named;
-use super::fingerprint::uid;
-use super::{Inner, Known};
-use crate::cluster::call;
+use super::waiting::runs_of;
+use super::{Jobs, job_named, of_kind};
+use crate::backend::Known;
+use crate::cache::Cache;
+use crate::cluster::{Cluster, call};
+use crate::ledger::{Ledger, ObjectRef};
 
 /// How long the Jobs of an unchanged CronJob are not read again.
 const ASKED_AGAIN: Duration = Duration::from_secs(20);
 /// The most CronJobs that the message of a copy names.
 const NAMED_MAX: usize = 3;
 
-/// The CronJobs of an application whose newest run has not succeeded so far, by UID.
-pub(super) type Unproven = BTreeMap<String, Runs>;
+/// The CronJobs whose runs have to be read, with their application and its namespace in the cluster.
+type Due = (AppUid, String, Vec<(ObjectRef, Arc<Value>)>);
 
 /// What the Jobs of a CronJob have shown.
 #[derive(Debug, Clone)]
 pub(super) struct Runs {
     name: String,
     /// The version of the CronJob for which they were read, and when.
-    asked: (Value, Instant),
+    asked: (String, Instant),
     /// Why the newest run with a result fails, if it does.
     failure: Option<String>,
+    pub(super) waiting: Vec<TimedJob>,
 }
 
 /// A time of a status. A cluster writes all times in one form, so they compare as texts.
@@ -58,7 +62,7 @@ fn result_of(job: &Value, trouble: Option<String>) -> Option<Result<(), String>>
         None if status["failed"].as_u64() > Some(0) => "a pod has failed".to_owned(),
         None => trouble?,
     };
-    let name = job["metadata"]["name"].as_str().unwrap_or_default();
+    let name = job.view().name();
     Some(Err(format!("Job/{name}: {why}")))
 }
 
@@ -73,9 +77,7 @@ fn failure_of(
         job["metadata"]["creationTimestamp"].as_str()
     }
     let is_own = |job: &&Value| {
-        let mut owners = list(&job["metadata"], "ownerReferences").iter();
-        owners.any(|owner| owner["uid"] == uid(cron))
-            && created(job) >= time(cron, "lastSuccessfulTime")
+        job.view().is_owned_by(cron) && created(job) >= time(cron, "lastSuccessfulTime")
     };
     let mut own: Vec<&Value> = jobs.iter().filter(is_own).collect();
     own.sort_by_key(|job| std::cmp::Reverse(created(job)));
@@ -90,87 +92,103 @@ fn failure_of(
     Some("its last Job was removed without a success".to_owned())
 }
 
-impl Known {
+impl Jobs {
     /// The warning of a copy with CronJobs that fail. It names no Job, so that it stays the same
     /// from run to run.
-    pub(super) fn failing_runs(&self) -> Option<Warning> {
-        let failing = self.unproven.values().filter(|one| one.failure.is_some());
+    pub(crate) fn failing_runs(&self, ledger: &Ledger) -> Option<Warning> {
+        let all = self.runs.lock();
+        let failing = all
+            .get(&ledger.uid)?
+            .values()
+            .filter(|one| one.failure.is_some());
         let names = failing
             .take(NAMED_MAX)
             .map(|one| format!("CronJob/{}", one.name));
         let names = Vec::from_iter(names).join(", ");
         let detail = format!(
             "{names} (see `kubectl get jobs -n {}`)",
-            self.ledger.app.namespace
+            ledger.app.namespace
         );
         (!names.is_empty()).then(|| Warning::new(WarningKind::JobsFailing, &detail))
     }
-}
 
-impl Inner {
-    /// Reads the Jobs of the CronJobs of an application whose newest run has not succeeded so far.
-    pub(super) async fn look_at_runs(&self, app: AppUid) {
-        let (crons, place) = {
-            let mut known = self.known.lock();
-            let Some(Known {
-                ledger, unproven, ..
-            }) = known.get_mut(&app)
-            else {
-                return;
+    /// The CronJobs with runs that may wait or fail, if they have changed. Any other one is read once
+    /// while it has a run, because it may have lost its annotation while that waited.
+    pub(in crate::backend) fn due(&self, cache: &Cache, ledger: &Ledger) -> Due {
+        let crons = of_kind(cache, ledger, JobKind::CronJob);
+        let mut crons = Vec::from_iter(crons.map(|(object, cron)| (object.clone(), cron)));
+        let (mut all, mut none) = (self.runs.lock(), BTreeMap::new());
+        let known = all.get_mut(&ledger.uid).unwrap_or(&mut none);
+        known.retain(|uid, _| crons.iter().any(|(_, cron)| cron.view().uid() == uid));
+        crons.retain(|(_, cron)| {
+            let is_held =
+                JobView::live(JobKind::CronJob, cron).suspension() == Some(Suspension::Site);
+            let is_open = is_held || is_unproven(cron);
+            let Some(runs) = known.get_mut(cron.view().uid()) else {
+                return is_open || !list(&cron["status"], "active").is_empty();
             };
-            let crons = ledger
-                .objects
-                .iter()
-                .filter(|one| one.has_kind(JobKind::CronJob));
-            let crons = crons.filter_map(|one| self.cache.get(app, one, &ledger.namespace));
-            let mut crons: Vec<_> = crons.filter(|cron| is_unproven(cron)).collect();
-            unproven.retain(|known, _| crons.iter().any(|cron| uid(cron) == known));
-            crons.retain(|cron| {
-                unproven.get(uid(cron)).is_none_or(|Runs { asked, .. }| {
-                    asked.0 != cron["metadata"]["resourceVersion"]
-                        || asked.1.elapsed() >= ASKED_AGAIN
-                })
-            });
-            (crons, ledger.namespace.clone())
-        };
+            runs.failure.take_if(|_| !is_unproven(cron));
+            (is_open || !runs.waiting.is_empty()) && runs.asked.0 != cron.view().version()
+                || is_unproven(cron) && runs.asked.1.elapsed() >= ASKED_AGAIN
+        });
+        (ledger.uid, ledger.namespace.clone(), crons)
+    }
+
+    /// Reads their runs. `trouble` says why a container of a Job does not run.
+    pub(in crate::backend) async fn read_runs(
+        &self,
+        cluster: &Cluster,
+        (app, place, crons): Due,
+        trouble: impl Fn(&ObjectRef, &str) -> Option<String>,
+    ) {
         if crons.is_empty() {
             return;
         }
         let read = async {
-            let api = self.api_for_dependents(DependentKind::Job, &place).await?;
-            call("listing Jobs", api.list(&ListParams::default())).await
+            call(
+                "listing Jobs",
+                cluster.jobs(&place).await?.list(&ListParams::default()),
+            )
+            .await
         };
         let jobs: Vec<Value> = match read.await {
             Ok(jobs) => jobs.iter().map(|job| json!(job)).collect(),
-            Err(error) => return debug!(%error, "whether CronJobs fail is not known"),
+            Err(error) => return debug!(%error, "the runs of CronJobs are not known"),
         };
-        let trouble = |job: &Value| {
-            let job = job_named(job["metadata"]["name"].as_str()?);
-            Some(self.capacity.get()?.trouble(&job, &place)?.message)
-        };
-        let mut known = self.known.lock();
-        let Some(Known { unproven, .. }) = known.get_mut(&app) else {
-            return;
-        };
-        for cron in crons {
-            let metadata = &cron["metadata"];
-            let before = unproven.remove(uid(&cron)).and_then(|runs| runs.failure);
+        for (object, cron) in crons {
+            let uid = cron.view().uid().to_owned();
+            let before =
+                (self.runs.lock().get(&app)).and_then(|all| all.get(&uid)?.failure.clone());
+            let trouble = |job: &Value| trouble(&job_named(job.view().name()), &place);
             let runs = Runs {
-                name: metadata["name"].as_str().unwrap_or_default().to_owned(),
-                asked: (metadata["resourceVersion"].clone(), Instant::now()),
-                failure: failure_of(&cron, &jobs, before, trouble),
+                asked: (cron.view().version().to_owned(), Instant::now()),
+                failure: failure_of(&cron, &jobs, before, trouble).filter(|_| is_unproven(&cron)),
+                waiting: runs_of(&object, &cron, &jobs),
+                name: object.name,
             };
-            unproven.insert(uid(&cron).to_owned(), runs);
+            self.runs.lock().entry(app).or_default().insert(uid, runs);
         }
     }
 
+    /// Lets the runs of an application be read again. The start of one does not change its CronJob.
+    pub(super) fn outdate(&self, app: AppUid) {
+        let mut all = self.runs.lock();
+        let crons = all.get_mut(&app).into_iter().flatten();
+        crons.for_each(|(_, runs)| runs.asked.0.clear());
+    }
+
+    /// Forgets the runs of all other applications.
+    pub(in crate::backend) fn retain(&self, known: &BTreeMap<AppUid, Known>) {
+        self.runs.lock().retain(|app, _| known.contains_key(app));
+    }
+
     /// A Warning event for a CronJob that fails. The cluster has only Normal ones for it.
-    pub(super) fn failure_event(&self, app: AppUid, cron: &Value) -> Option<Value> {
-        let known = self.known.lock();
-        let runs = known.get(&app)?.unproven.get(uid(cron))?;
+    pub(crate) fn failure_event(&self, app: AppUid, cron: &Value) -> Option<Value> {
+        let all = self.runs.lock();
+        let runs = all.get(&app)?.get(cron.view().uid())?;
         let at = time(cron, "lastScheduleTime");
         Some(json!({
-            "metadata": {"name": format!("{}.{}", runs.name, uid(cron)), "creationTimestamp": at},
+            "metadata": {"name": format!("{}.{}", runs.name, cron.view().uid()), "creationTimestamp": at},
             "involvedObject": {"apiVersion": "batch/v1", "kind": "CronJob"},
             "type": "Warning",
             "reason": EventReason::JobsFailing,

@@ -146,3 +146,7 @@ rules:
   - apiGroups: [""]
     resources: [pods/attach, pods/exec, pods/portforward]
     verbs: [get, list, watch, create, update, patch, delete, deletecollection]
+  # For `kubectl debug`.
+  - apiGroups: [""]
+    resources: [pods/ephemeralcontainers]
+    verbs: [patch]

@@ -2,30 +2,32 @@
 
 pub(super) mod endpoints;
 pub(super) mod events;
+mod pods;
 mod writes;
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use axum::extract::Request;
 use axum::response::Response;
 use http::{HeaderMap, HeaderValue, Method, header};
 use krake_driver::DependentKind;
-use krake_kube_api::service::asked::Asked;
-use krake_kube_api::service::{failure, query, with_staleness};
+use krake_kube_api::selector::LabelSelector;
+use krake_kube_api::service::asked::{Asked, Hide};
+use krake_kube_api::service::{Missed, failure, query, with_staleness};
 use krake_kube_api::{
     AdmitAll, ApiError, FieldValidation, Freshness, Kind, MemoryStore, Service, Store, Waiting,
 };
 use krake_model::plain;
 use krake_node_catalog::records;
 use krake_node_objects::store::derived;
-use krake_node_site::dependents::{FIRST_REVISION, Mirror};
+use krake_node_site::dependents::{Mirror, Selection};
 use serde_json::Value;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::Shared;
 use super::guard::Admitted;
 use super::limits::hold;
-use super::{Shared, pods};
 
 /// How long a request waits for the newest state of the plain objects of its namespace.
 const FRESH_TIME: Duration = Duration::from_secs(1);
@@ -46,7 +48,7 @@ fn service(shared: &Shared, store: Arc<dyn Store>, waiting: Waiting) -> Arc<Serv
         store,
         admission: Arc::new(AdmitAll),
         version: Value::Null,
-        field_validation: FieldValidation::Strict,
+        field_validation: FieldValidation::Warn,
         waiting,
     })
 }
@@ -110,14 +112,52 @@ impl Call<'_> {
             && (catalog.get(group, &key).is_some() || (derived::has(kind) && is_derived()))
     }
 
-    async fn by_catalog(self, request: Request) -> Response {
+    /// Lets the catalog answer, with its objects in the form that they have in lists.
+    async fn by_catalog(self, mut request: Request) -> Response {
+        let agent = request.headers().get(header::USER_AGENT);
+        if agent.is_some_and(|agent| agent.to_str().is_ok_and(|it| it.contains("Terraform/"))) {
+            // It would plan to remove the label of the site on every run.
+            return self.shared.handle(self.admitted, request).await;
+        }
+        let (mirror, running) = (Arc::clone(self.mirror), self.running().await);
+        let before = request.extensions().get::<Hide>().cloned();
+        let complete = move |object: &Value| {
+            let hidden = before.as_ref().and_then(|Hide(hide)| hide(object));
+            let mut shown = hidden.unwrap_or_else(|| object.clone());
+            if shown["metadata"].is_object() {
+                mirror.complete(&mut shown, running.as_ref());
+            }
+            Some(shown)
+        };
+        request.extensions_mut().insert(Hide(Arc::new(complete)));
         self.shared.handle(self.admitted, request).await
     }
 
-    /// Asks the sites, and returns the warnings about those that do not answer.
-    async fn refresh(self) -> Vec<String> {
-        let namespace = self.asked.namespace.as_deref();
-        self.mirror.refresh(namespace, Instant::now()).await
+    /// The pod at a site that runs the named Pod of the catalog.
+    async fn running(self) -> Option<Value> {
+        let (namespace, name) = self.names();
+        self.mirror
+            .running(namespace, name)
+            .await
+            .filter(|_| self.is_for_pods())
+    }
+
+    /// The objects that a request can be about.
+    fn selection(self, request: &Request) -> Selection {
+        let labels = LabelSelector::parse(&parameter(request, "labelSelector").unwrap_or_default());
+        match self.names() {
+            ("", _) | (_, "") => self.mirror.at_sites(Selection::labelled(
+                self.asked.namespace.as_deref(),
+                &labels.unwrap_or_default(),
+            )),
+            (namespace, name) => Selection::named(namespace, name),
+        }
+    }
+
+    /// Asks the sites for the named object, or for all. Returns the warnings about silent sites.
+    pub(super) async fn refresh(self) -> Vec<String> {
+        let selection = self.selection(&Request::default());
+        self.mirror.refresh(&selection).await
     }
 
     /// A service with only a mirrored object, under the name by which the request knows it.
@@ -133,14 +173,36 @@ impl Call<'_> {
         let is_read = request.method() == Method::GET;
         match self.asked.subresource.as_str() {
             "" => {}
-            "status" if is_read && self.is_for_pods() => {
+            part @ ("status" | "ephemeralcontainers")
+                if self.is_for_pods() && (is_read || part != "status") =>
+            {
                 // The answer is the whole pod.
-                let pod = request.uri().path().trim_end_matches('/');
-                *request.uri_mut() = pod.trim_end_matches("/status").parse().unwrap_or_default();
+                let (path, query) = (
+                    request.uri().path().trim_end_matches('/'),
+                    request.uri().query(),
+                );
+                let pod = format!(
+                    "{}?{}",
+                    &path[..path.rfind('/').unwrap_or(0)],
+                    query.unwrap_or_default()
+                );
+                *request.uri_mut() = pod.parse().unwrap_or_default();
+                if matches!(&*self.asked.verb, "patch" | "update") {
+                    let (namespace, name) = self.names();
+                    self.is_stored().await;
+                    self.refresh().await;
+                    return self
+                        .amend(&*self.mirror.find(namespace, name).await?, request)
+                        .await;
+                } else if !is_read {
+                    return Err(ApiError::method_not_allowed(
+                        "ephemeral containers are added with a patch or an update",
+                    ));
+                }
             }
             "status" if is_read => {}
             part if part != "status" && self.is_for_pods() => {
-                return pods::enter(self, request).await;
+                return super::pods::enter(self, request).await;
             }
             _ => return Ok(self.by_catalog(request).await),
         }
@@ -151,47 +213,83 @@ impl Call<'_> {
         }
     }
 
-    /// Whether the catalog has all that a read asks for, with the revisions that writes need.
+    /// Whether the catalog has all that a read asks for. It also has each change of such an object.
     async fn is_read_from_catalog(self, headers: &HeaderMap, revision: Option<u64>) -> bool {
         let is_table = (headers.get(header::ACCEPT))
             .is_some_and(|all| all.to_str().is_ok_and(|all| all.contains("as=Table")));
-        let verb = self.asked.verb.as_str();
-        let is_named = !self.names().1.is_empty();
-        if self.is_for_pods() {
-            // A client may write the pod back. Lists and tables have the spec of its site.
-            return self.is_stored().await && verb == "get" && !is_table;
-        }
+        let (verb, is_stored) = (self.asked.verb.as_str(), self.is_stored().await);
         match revision {
-            Some(FIRST_REVISION..) => false,
-            Some(_) if verb == "watch" => is_named,
-            // Only the mirror has the column with the site.
-            _ if is_table && verb == "get" && self.mirror.of == DependentKind::Job => false,
-            _ => is_named && self.is_stored().await,
+            Some(revision) if !self.mirror.versions.is_of_catalog(revision) => false,
+            _ if self.is_for_pods() => is_stored && verb == "get" && !is_table,
+            Some(_) if verb == "watch" => !self.names().1.is_empty(),
+            _ => is_stored,
         }
     }
 
-    async fn read(self, request: Request) -> Result<Response, ApiError> {
+    /// The changes that a watch needs besides those in the log of the mirror, and the warnings.
+    async fn missed(
+        self,
+        from: Option<u64>,
+        selection: &Selection,
+    ) -> Result<(Missed, Vec<String>), ApiError> {
+        let (mirror, store) = (self.mirror, &*self.shared.parts.store);
+        match from {
+            Some(from) if mirror.versions.is_of_catalog(from) => {
+                mirror.missed(store, selection, from).await
+            }
+            Some(from)
+                if selection.is_named() && mirror.store.log().position_after(from).is_err() =>
+            {
+                mirror.missed(store, selection, from).await
+            }
+            _ => Ok((Missed::default(), mirror.refresh(selection).await)),
+        }
+    }
+
+    async fn read(self, mut request: Request) -> Result<Response, ApiError> {
         let (revision, mut staleness) = (revision_in(&request), None);
+        let (parts, mirror, selection) =
+            (&self.shared.parts, self.mirror, self.selection(&request));
         if self.is_read_from_catalog(request.headers(), revision).await {
+            if self.is_for_pods() {
+                mirror.refresh(&selection).await;
+            }
             return Ok(self.by_catalog(request).await);
         }
-        let (parts, mirror) = (&self.shared.parts, self.mirror);
         if !self.is_for_pods() && self.asked.verb != "watch" {
             // Most Jobs and claims are in the catalog, and are read as all its objects are.
             let freshness = match query::freshness(request.uri().query())? {
-                Freshness::AtLeast(FIRST_REVISION..) => Freshness::Any,
+                Freshness::AtLeast(least) if !mirror.versions.is_of_catalog(least) => {
+                    Freshness::Any
+                }
                 freshness => freshness,
             };
             let groups = parts.federation.catalog.shard_groups();
             staleness = parts.store.read(&groups, freshness).await?;
         }
-        let warnings = self.refresh().await;
-        if revision > Some(mirror.store.revision()) {
-            return Err(ApiError::gone(format!(
-                "this resourceVersion of {} is from another node: list again",
-                mirror.of.plural()
-            )));
+        let known = revision.map_or(Ok(()), |it| {
+            mirror.versions.require_known(it, &mirror.store)
+        });
+        let is_initial = parameter(&request, "sendInitialEvents").is_some_and(|it| it == "true");
+        let from = revision.filter(|_| self.asked.verb == "watch" && !is_initial);
+        let (missed, warnings) = match known {
+            Ok(()) => self.missed(from, &selection).await,
+            Err(error) => Err(error),
         }
+        .or_else(
+            |error| match error.code == 410 && self.asked.verb == "watch" {
+                // The log then refuses the watch with an event, which all clients understand.
+                true => Ok((
+                    Missed {
+                        revision: 1,
+                        ..Missed::default()
+                    },
+                    Vec::new(),
+                )),
+                false => Err(error),
+            },
+        )?;
+        request.extensions_mut().insert(missed);
         let response = if self.asked.verb == "get" {
             let (namespace, name) = self.names();
             match mirror.find(namespace, name).await {
@@ -212,7 +310,7 @@ impl Call<'_> {
         if self.asked.verb != "watch" {
             return Ok(response);
         }
-        let following = Arc::clone(mirror).follow(self.asked.namespace.clone());
+        let following = Arc::clone(mirror).follow(selection);
         let following = AbortOnDropHandle::new(tokio::spawn(following));
         Ok(response.map(|body| hold(body, following)))
     }

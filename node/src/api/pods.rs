@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Instant;
 
 use axum::body::Body;
 use axum::extract::Request;
@@ -80,13 +79,11 @@ pub(super) async fn enter(call: Call<'_>, request: Request) -> Result<Response, 
     let is_possible =
         request.method() == Method::GET || is_shell && request.method() == Method::POST;
     if part == "events" || right_to(part).is_none() || !is_possible {
-        let text = "pods have log, exec, attach and portforward here, and cannot be changed";
+        let text = "pods have log, exec, attach, portforward and ephemeralcontainers here";
         return Err(ApiError::method_not_allowed(text));
     }
     let place = shared.streams.open(admitted.caller.share())?;
-    call.mirror
-        .refresh(Some(&wanted.namespace), Instant::now())
-        .await;
+    call.refresh().await;
     let pod = call.mirror.find(&wanted.namespace, &wanted.name).await.ok();
     let origin = pod.and_then(|pod| Origin::of(&pod));
     let origin = origin.ok_or_else(|| ApiError::not_found("", "pods", &wanted.name))?;
@@ -111,7 +108,7 @@ pub(super) async fn enter(call: Call<'_>, request: Request) -> Result<Response, 
         stopping.run_until_cancelled(refused).await;
         drop(place);
     };
-    if is_shell {
+    if is_shell || answer.status() == http::StatusCode::SWITCHING_PROTOCOLS {
         return Ok(relay(request.extensions.remove::<OnUpgrade>(), answer, end));
     }
     Ok(answer.map(|body| Body::from_stream(body.into_data_stream().take_until(end))))

@@ -21,6 +21,7 @@ mod gateways;
 mod hanging_cluster;
 mod health;
 mod history;
+mod identity;
 mod jobs;
 mod levels;
 mod lost_data;

@@ -113,6 +113,11 @@ pub fn built_in(name: &str) -> Option<Vec<Rule>> {
                 vec![
                     objects(&["update", "patch"], "apps", &["*/scale"]),
                     objects(
+                        &["get", "update", "patch"],
+                        "",
+                        &["pods/ephemeralcontainers"],
+                    ),
+                    objects(
                         &["create"],
                         "",
                         &["pods/exec", "pods/attach", "pods/portforward"],

@@ -61,6 +61,14 @@ impl LabelSelector {
             .map(Self)
     }
 
+    /// The labels that all matching objects have.
+    pub fn required(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0.iter().filter_map(|requirement| match requirement {
+            Requirement::In(key, values) if values.len() == 1 => Some((&**key, &**values.first()?)),
+            _ => None,
+        })
+    }
+
     /// Whether an object's labels match.
     pub fn matches(&self, object: &Value) -> bool {
         let number = |label: Option<&str>| label.and_then(|text| text.parse::<i64>().ok());

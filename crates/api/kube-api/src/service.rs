@@ -39,6 +39,8 @@ use crate::strategic;
 use crate::table;
 use crate::write::{self, Change};
 
+pub use self::watch::Missed;
+
 /// Set in the options of a deletion if the client has not named the object.
 pub const OF_COLLECTION: &str = "isOfCollection";
 
@@ -289,7 +291,11 @@ impl Service {
         if parts.method == Method::GET && is_watch {
             let stopping = parts.extensions.get::<Stopping>().cloned();
             let stopping = stopping.unwrap_or_default();
-            let ends = (stopping, parts.extensions.get().cloned());
+            let ends = (
+                stopping,
+                parts.extensions.get().cloned(),
+                parts.extensions.get().cloned(),
+            );
             return self.watch(&parts.headers, &target, &query, ends).await;
         }
         self.verb(&parts.method, &parts.headers, target, query, body)

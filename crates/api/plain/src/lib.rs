@@ -19,6 +19,7 @@ pub mod endpoints;
 pub mod owners;
 pub mod reflect;
 pub mod rights;
+pub mod shown;
 
 use krake_model::Viewed as _;
 use krake_workload::custom::qualified_kind;

@@ -11,7 +11,9 @@ use krake_model::plain::{APP, JOB_PREFIX};
 use krake_workload::{counterparts, title};
 use serde_json::{Value, json};
 
-use crate::reflect::{HASH, revision_of};
+pub use crate::reflect::HASH;
+use crate::reflect::revision_of;
+use crate::shown::JOB_UIDS;
 
 /// The objects of one namespace that can be owners, as a node lists them.
 #[derive(Debug, Default)]
@@ -64,6 +66,15 @@ impl Owners {
         }
     }
 
+    /// The listed Job of a pod.
+    pub fn job_of(&self, pod: &Value) -> Option<&Value> {
+        let owner = pod.view().owners().first()?;
+        let job = self
+            .listed
+            .get(&format!("{}/{}", text(owner, "kind"), text(owner, "name")));
+        job.filter(|job| job["kind"] == "Job" && job.view().uid() == owner["uid"])
+    }
+
     /// The ReplicaSet of a pod of a Deployment: the one whose template is most like the pod, which
     /// overrides and webhooks may have changed. The Deployments of ordinary Applications have none,
     /// and stand in themselves.
@@ -108,6 +119,10 @@ impl Owners {
         if owner["kind"] == "ReplicaSet" {
             // The selector of the ReplicaSet has this label.
             metadata["labels"][HASH] = theirs["labels"][HASH].clone();
+        } else if owner["kind"] == "Job" && owner["spec"]["manualSelector"] != true {
+            for key in JOB_UIDS {
+                metadata["labels"][key] = theirs["uid"].clone();
+            }
         }
     }
 }

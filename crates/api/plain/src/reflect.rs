@@ -28,7 +28,8 @@ use krake_workload::shipped::has_ended;
 use serde_json::Value;
 
 pub use self::copies::{SiteCopy, Standing};
-pub(crate) use self::rollouts::{HASH, revision_of};
+pub use self::rollouts::HASH;
+pub(crate) use self::rollouts::revision_of;
 pub use self::warnings::Warning;
 
 /// What is known of a namespace.

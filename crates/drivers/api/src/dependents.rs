@@ -65,6 +65,10 @@ pub enum Alteration {
     },
     /// Let a claim request this much storage, such as `20Gi`.
     Grow(String),
+    /// Merge labels and annotations into the metadata of a pod.
+    Relabel(Value),
+    /// Add these ephemeral containers to a pod.
+    Debug(Vec<Value>),
 }
 
 /// Whether users see a kept volume as a claim, because a StatefulSet that is installed again would

@@ -36,6 +36,18 @@ pub trait Instances: Send + Sync {
         name: Option<&str>,
     ) -> Result<Vec<Instance>, BackendError>;
 
+    /// Lists the instances with some labels, which are given as a selector. It may list more.
+    ///
+    /// # Errors
+    /// When the backend does not answer.
+    async fn select_instances(
+        &self,
+        namespace: Option<&str>,
+        _labels: &str,
+    ) -> Result<Vec<Instance>, BackendError> {
+        self.list_instances(namespace, None).await
+    }
+
     /// A number that changes when the instances or the claims may have changed. It costs the
     /// backend nothing. `None` if the driver cannot tell.
     fn instances_version(&self) -> Option<u64> {

@@ -113,6 +113,15 @@ impl Inner {
         if deletes && kind == DependentKind::Claim && !dry_run {
             self.spare_directory(Some(object.view().uid())).await?;
         }
+        if !deletes && kind == DependentKind::Pod {
+            self.require_own(object).await?;
+        }
+        let params = PatchParams {
+            dry_run,
+            ..PatchParams::default()
+        };
+        // A UID cannot be changed, so the cluster refuses a patch with it for another object.
+        let mut patch = json!({"metadata": {"uid": object.view().uid()}});
         let request = async {
             match alteration {
                 Alteration::Delete { grace_seconds } => {
@@ -129,14 +138,24 @@ impl Inner {
                     Ok(deleted.either(|left| json!(left), |_| object.clone()))
                 }
                 Alteration::Grow(size) => {
-                    // A UID cannot be changed, so the cluster refuses this for another claim.
-                    let patch = json!({"metadata": {"uid": object.view().uid()},
-                        "spec": {"resources": {"requests": {"storage": size}}}});
-                    let params = PatchParams {
-                        dry_run,
-                        ..PatchParams::default()
-                    };
+                    patch["spec"] = json!({"resources": {"requests": {"storage": size}}});
                     Ok(json!(api.patch(name, &params, &Patch::Merge(patch)).await?))
+                }
+                Alteration::Relabel(metadata) => {
+                    for part in ["labels", "annotations"]
+                        .into_iter()
+                        .filter(|it| metadata[it].is_object())
+                    {
+                        patch["metadata"][part] = metadata[part].clone();
+                    }
+                    Ok(json!(api.patch(name, &params, &Patch::Merge(patch)).await?))
+                }
+                Alteration::Debug(containers) => {
+                    patch["spec"] = json!({"ephemeralContainers": containers});
+                    let (part, patch) = ("ephemeralcontainers", Patch::Strategic(patch));
+                    Ok(json!(
+                        api.patch_subresource(part, name, &params, &patch).await?
+                    ))
                 }
             }
         };
@@ -166,6 +185,7 @@ impl Inner {
             }
         }
         let dependents = if kind == DependentKind::Job.name() {
+            objects.extend(self.jobs.ended_job(namespace, name));
             self.owned_jobs(Some(namespace)).await?
         } else if kind == DependentKind::Claim.name() {
             self.controlled_claims(Some(namespace)).await?

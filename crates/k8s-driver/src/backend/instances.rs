@@ -160,7 +160,7 @@ impl Inner {
     async fn pods(
         &self,
         namespace: Option<&str>,
-        name: Option<&str>,
+        (name, labels): (Option<&str>, Option<&str>),
     ) -> Result<Vec<Instance>, BackendError> {
         let apps = self.apps_in(namespace).await?;
         let (resource, _) = self.cluster.resource("v1", "Pod").await?;
@@ -171,7 +171,8 @@ impl Inner {
             let found = match name {
                 Some(name) => Vec::from_iter(call("reading a pod", api.get_opt(name)).await?),
                 None => {
-                    let cached = ListParams::default().match_any();
+                    let mut cached = ListParams::default().match_any();
+                    cached.label_selector = labels.map(str::to_owned);
                     call("listing pods", api.list(&cached)).await?.items
                 }
             };
@@ -211,6 +212,17 @@ impl Inner {
         Ok(pods)
     }
 
+    /// Checks that a manifest has created a pod. The site's operator may have started another one,
+    /// with more privileges than users get.
+    pub(super) async fn require_own(&self, pod: &Value) -> Result<(), BackendError> {
+        let metadata = ObjectMeta::deserialize(&pod["metadata"]).unwrap_or_default();
+        if labelled(&metadata).is_some() || self.root_of(&metadata).await?.is_some() {
+            return Ok(());
+        }
+        let why = "no manifest of the namespace has created this pod, so only its log can be read";
+        Err(BackendError::new(Code::Forbidden, why))
+    }
+
     async fn reach(
         &self,
         instance: &Instance,
@@ -221,13 +233,8 @@ impl Inner {
             let found = instance.pod["metadata"].get(field);
             found.and_then(Value::as_str).unwrap_or_default()
         };
-        let metadata = ObjectMeta::deserialize(&instance.pod["metadata"]).unwrap_or_default();
-        let is_own = labelled(&metadata).is_some() || self.root_of(&metadata).await?.is_some();
-        if !is_own && !["log", "events"].contains(&part) {
-            // The site's operator may have started it, with more privileges than users get.
-            let why =
-                "no manifest of the namespace has created this pod, so only its log can be read";
-            return Err(BackendError::new(Code::Forbidden, why));
+        if !["log", "events"].contains(&part) {
+            self.require_own(&instance.pod).await?;
         }
         let (base, (mut head, ())) = (
             format!("/api/v1/namespaces/{}", text("namespace")),
@@ -265,7 +272,15 @@ impl Instances for KubernetesBackend {
         namespace: Option<&str>,
         name: Option<&str>,
     ) -> Result<Vec<Instance>, BackendError> {
-        self.inner().pods(namespace, name).await
+        self.inner().pods(namespace, (name, None)).await
+    }
+
+    async fn select_instances(
+        &self,
+        namespace: Option<&str>,
+        labels: &str,
+    ) -> Result<Vec<Instance>, BackendError> {
+        self.inner().pods(namespace, (None, Some(labels))).await
     }
 
     fn instances_version(&self) -> Option<u64> {

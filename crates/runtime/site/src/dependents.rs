@@ -7,7 +7,9 @@
 mod endpoints;
 mod mirror;
 mod names;
+mod selection;
 mod sites;
+mod versions;
 mod watching;
 
 use std::sync::Arc;
@@ -18,9 +20,11 @@ use krake_node_federation::federation::Federation;
 use crate::pods::SitePods;
 
 pub use self::endpoints::Endpoints;
-pub use self::mirror::{FIRST_REVISION, Mirror};
+pub use self::mirror::Mirror;
 pub use self::names::Origin;
+pub use self::selection::Selection;
 pub use self::sites::Sites;
+pub use self::versions::Versions;
 
 /// The mirrors of one node.
 #[derive(Debug)]
@@ -35,8 +39,9 @@ pub struct Dependents {
 impl Dependents {
     /// Makes empty mirrors. `own` serves the dependents of this node's site.
     pub fn new(federation: Federation, own: SitePods) -> Self {
+        let versions = Versions::new(federation.catalog.shard_groups().len());
         let sites = Arc::new(Sites::new(federation, own));
-        let mirror = |of| Mirror::new(of, Arc::clone(&sites)).map(Arc::new);
+        let mirror = |of| Mirror::new(of, Arc::clone(&sites), versions).map(Arc::new);
         let mirrors = Vec::from_iter(DependentKind::ALL.into_iter().filter_map(mirror));
         let pods = mirrors.iter().find(|one| one.of == DependentKind::Pod);
         let endpoints = pods.map(|pods| Arc::new(Endpoints::new(Arc::clone(pods))));

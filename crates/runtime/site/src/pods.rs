@@ -3,7 +3,7 @@
 //!
 //! `/PLURAL` lists them, and `/versions` changes when they may have changed.
 //! `/pods/BACKEND/NAMESPACE/NAME/PART` reaches a pod, if the principal in the request has the right
-//! to and the site's operator allows it. `/PLURAL/BACKEND/NAMESPACE/NAME` deletes or grows an
+//! to and the site's operator allows it. `/PLURAL/BACKEND/NAMESPACE/NAME` deletes or changes an
 //! object, and `/events/NAMESPACE/KIND/NAME` has its events.
 
 mod dependents;
@@ -275,6 +275,16 @@ impl Site {
         Ok(principal)
     }
 
+    fn require_shells(&self, backend: &str) -> Result<(), ApiError> {
+        match self.closed.contains(backend) {
+            true => Err(ApiError::forbidden(format!(
+                "the operator of {} allows no shells and no forwarded ports; logs can be read",
+                self.name
+            ))),
+            false => Ok(()),
+        }
+    }
+
     fn driver(&self, backend: &str) -> Option<&dyn Backend> {
         let mut backends = self.backends.iter();
         Some(&*backends.find(|one| one.name == backend)?.driver)
@@ -298,10 +308,8 @@ impl Site {
         let pod = [&*backend, &namespace, &name];
         let principal = self.authorize(request.headers(), right_to(&part), pod)?;
         let is_shell = SHELLS.contains(&&*part);
-        if is_shell && self.closed.contains(&backend) {
-            return Err(ApiError::forbidden(format!(
-                "the operator of {site} allows no shells and no forwarded ports; logs can be read"
-            )));
+        if is_shell {
+            self.require_shells(&backend)?;
         }
         let failed = |error: BackendError| self.failed(&error);
         let missing = || ApiError::not_found("", "pods", &name);

@@ -5,10 +5,9 @@ use std::sync::Arc;
 use axum::extract::Request;
 use axum::response::Response;
 use krake_access::rbac::Wanted;
-use krake_kube_api::ApiError;
 use krake_kube_api::service::asked::Asked;
 use krake_kube_api::service::failure;
-use krake_node_site::dependents::FIRST_REVISION;
+
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{revision_in, service, with_warnings};
@@ -41,11 +40,20 @@ pub(in crate::api) async fn answer(shared: &Shared, asked: &Asked, request: Requ
         return shared.empty.handle(request).await;
     };
     let warnings = endpoints.refresh(&kind, asked.namespace.as_deref()).await;
-    let own = FIRST_REVISION..=endpoints.store.revision();
-    if revision_in(&request).is_some_and(|revision| !own.contains(&revision)) {
-        return failure(&ApiError::gone(
-            "this resourceVersion is from another node: list again",
-        ));
+    let versions = endpoints.pods.versions;
+    // The catalog has no endpoints.
+    let known = |version| {
+        versions.require_known(
+            if versions.is_of_catalog(version) {
+                u64::MAX
+            } else {
+                version
+            },
+            &endpoints.store,
+        )
+    };
+    if let Some(Err(gone)) = revision_in(&request).map(known) {
+        return failure(&gone);
     }
     let service = service(
         shared,

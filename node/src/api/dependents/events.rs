@@ -1,14 +1,14 @@
 //! The events that sites have about one object, which `kubectl describe` asks for.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use futures::future::join_all;
+use krake_driver::DependentKind;
 use krake_kube_api::service::asked::Asked;
 use krake_kube_api::{Freshness, Scope, Service, Store as _};
 use krake_model::{AppKey, NodeId, Viewed as _, plain};
 use krake_node_catalog::kinds;
-use krake_node_site::dependents::Origin;
+use krake_node_site::dependents::{Origin, Selection};
 use krake_workload::list;
 use serde_json::Value;
 
@@ -56,12 +56,20 @@ async fn sources(
             .get(&served, Some(namespace), name, Freshness::Any)
             .await
     {
-        let sites = parts.dependents.sites.running(Some(namespace)).into_keys();
+        // A site keeps a Job after the end of its application.
+        let sites = match kind == DependentKind::Job.name() {
+            true => parts
+                .dependents
+                .sites
+                .having(DependentKind::Pod, Some(namespace)),
+            false => parts.dependents.sites.running(Some(namespace)),
+        };
+        let sites = sites.into_keys();
         let paths = sites.map(|node| (node, of_site(name)));
         return Some((stored["metadata"]["uid"].clone(), paths.collect()));
     }
     let mirror = parts.dependents.mirror(plain.group, plain.plural)?;
-    mirror.refresh(Some(namespace), Instant::now()).await;
+    mirror.refresh(&Selection::named(namespace, name)).await;
     let object = mirror.find(namespace, name).await.ok()?;
     let origin = Origin::of(&object)?;
     let path = match kind {

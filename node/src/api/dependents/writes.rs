@@ -1,4 +1,4 @@
-//! Deletes dependents and grows claims, at their sites.
+//! Writes: to the catalog without what a node has only shown, and to dependents at their sites.
 //!
 //! Each request to a site names the UID of its object, so it never reaches a later one of the same
 //! name (I13).
@@ -18,13 +18,15 @@ use krake_driver::DependentKind;
 use krake_kube_api::selector::{FieldSelector, LabelSelector};
 use krake_kube_api::service::asked::Hide;
 use krake_kube_api::service::body::{delete_options_of, parse_body, read_bytes};
-use krake_kube_api::store::{revision_of, set_revision};
+use krake_kube_api::service::failure;
+use krake_plain::shown::take_back;
+
 use krake_kube_api::{ApiError, Cause, Freshness, Store as _};
 use krake_model::Viewed as _;
 use krake_node_catalog::kinds::access::QUOTAS;
 use krake_node_catalog::{formats, volumes};
 use krake_node_objects::store::write_error;
-use krake_node_site::dependents::{FIRST_REVISION, Origin};
+use krake_node_site::dependents::Origin;
 use krake_node_site::pods::{Order, require_controller};
 use serde_json::Value;
 
@@ -68,7 +70,7 @@ fn deletion_of(options: &Value, object: &Value) -> Result<Order, ApiError> {
         uid: object.view().uid().to_owned(),
         grace_seconds: options["gracePeriodSeconds"].as_i64().map(seconds),
         dry_run: options["dryRun"].get(0).is_some(),
-        storage: None,
+        ..Order::default()
     })
 }
 
@@ -115,13 +117,10 @@ impl Call<'_> {
             return Ok(self.by_catalog(request).await);
         }
         if self.is_stored().await {
-            let request = self.with_stored_revision(request).await?;
+            let request = self.without_shown(request).await?;
             return Ok(self.by_catalog(request).await);
         }
-        let warnings = match self.mirror.refresh_for(namespace, name).await {
-            Ok(warnings) => warnings,
-            Err(warnings) => return Ok(with_warnings(self.by_catalog(request).await, &warnings)),
-        };
+        let warnings = self.refresh().await;
         let found = match self.mirror.find(namespace, name).await {
             Err(error) if error.code != 404 => return Err(error),
             found => found.ok().and_then(|one| Some((Origin::of(&one)?, one))),
@@ -147,52 +146,72 @@ impl Call<'_> {
             (_, DependentKind::Job) => Err(ApiError::method_not_allowed(format!(
                 "Job `{name}` belongs to a controller at its site, such as a CronJob: change that, or delete the Job"
             ))),
-            (_, DependentKind::Pod) => Err(ApiError::method_not_allowed(format!(
-                "pod `{name}` belongs to a controller at its site, or to an Application: change that. `kubectl delete pod` makes a controller replace its pod"
-            ))),
+            (_, DependentKind::Pod) => self.amend(&object, request).await,
         }
     }
 
-    /// Lets a client replace an object of the catalog that it has read in a list. There it has had
-    /// a revision of the mirror.
-    async fn with_stored_revision(self, request: Request) -> Result<Request, ApiError> {
-        if request.method() != Method::PUT {
+    /// Removes from a write to the catalog what its client has only sent back.
+    async fn without_shown(self, request: Request) -> Result<Request, ApiError> {
+        if self.asked.verb == "delete" || self.mirror.of == DependentKind::Claim {
             return Ok(request);
         }
-        let ((namespace, name), (mut head, body)) = (self.names(), request.into_parts());
-        let bytes = read_bytes(body).await?;
-        let mut new = parse_body(&head.headers, bytes.clone().into()).await?;
-        if revision_of(&new) >= FIRST_REVISION
-            && let Ok(listed) = self.mirror.find(namespace, name).await
-            && revision_of(&listed) == revision_of(&new)
-        {
-            let (store, kind) = (&self.shared.parts.store, &self.mirror.kind);
-            let stored = store
-                .get(kind, Some(namespace), name, Freshness::Latest)
-                .await?;
-            let mut listed = Value::clone(&listed);
-            set_revision(&mut listed, revision_of(&stored));
-            // Only a list shows the site of a Job.
-            if let Some(Value::Object(labels)) = listed.pointer_mut("/metadata/labels")
-                && labels.remove(krake_model::keys::SITE).is_some()
-                && labels.is_empty()
-                && let Some(metadata) = listed["metadata"].as_object_mut()
-            {
-                metadata.remove("labels");
-            }
-            if listed == *stored {
-                set_revision(&mut new, revision_of(&stored));
-                let json = HeaderValue::from_static("application/json");
-                head.headers.insert(header::CONTENT_TYPE, json);
-                return Ok(Request::from_parts(head, new.to_string().into()));
-            }
+        if self.is_for_pods() {
+            self.refresh().await;
         }
-        Ok(Request::from_parts(head, bytes.into()))
+        let ((namespace, name), (mut head, body)) = (self.names(), request.into_parts());
+        let (store, bytes) = (&self.shared.parts.store, read_bytes(body).await?);
+        let stored = store
+            .get(&self.mirror.kind, Some(namespace), name, Freshness::Any)
+            .await;
+        // The catalog answers all errors.
+        let (Ok(stored), Ok(mut written @ Value::Object(_))) = (
+            stored,
+            parse_body(&head.headers, bytes.clone().into()).await,
+        ) else {
+            return Ok(Request::from_parts(head, bytes.into()));
+        };
+        let (mut shown, sent) = (Value::clone(&stored), written.clone());
+        self.mirror
+            .complete(&mut shown, self.running().await.as_ref());
+        take_back(&mut written, &shown, &stored);
+        if written == sent {
+            return Ok(Request::from_parts(head, bytes.into()));
+        } else if head.method == Method::PUT {
+            head.headers.insert(
+                header::CONTENT_TYPE,
+                HeaderValue::from_static("application/json"),
+            );
+        }
+        Ok(Request::from_parts(head, written.to_string().into()))
+    }
+
+    /// What a request would make of a mirrored object, whatever kind of patch it is.
+    pub(super) async fn try_on(
+        self,
+        object: &Value,
+        mut request: Request,
+    ) -> Result<Value, Box<Response>> {
+        request.headers_mut().remove(header::ACCEPT);
+        let tried = self.service_with(object).handle(request).await;
+        if !tried.status().is_success() {
+            return Err(Box::new(tried));
+        }
+        let unreadable = || {
+            Box::new(failure(&ApiError::internal(
+                "the changed object cannot be read",
+            )))
+        };
+        json_of(tried).await.ok_or_else(unreadable)
     }
 
     /// Records an order, and has the object's site carry it out. Returns the object as the site has
     /// it then.
-    async fn send(self, origin: &Origin, name: &str, order: &Order) -> Result<Value, ApiError> {
+    pub(super) async fn send(
+        self,
+        origin: &Origin,
+        name: &str,
+        order: &Order,
+    ) -> Result<Value, ApiError> {
         let (parts, of, site) = (&self.shared.parts, self.mirror.of, &origin.site);
         if let (false, Some(pending)) = (order.dry_run, &self.admitted.audit) {
             let size = order.storage.as_ref().map(|size| format!(", to {size}"));
@@ -208,9 +227,9 @@ impl Call<'_> {
         let (backend, namespace, query) =
             (&origin.backend, self.names().0, query.unwrap_or_default());
         let path = format!("/{plural}/{backend}/{namespace}/{}?{query}", origin.name);
-        let request = match order.storage {
-            Some(_) => http::Request::patch(path),
-            None => http::Request::delete(path),
+        let request = match order.deletes() {
+            true => http::Request::delete(path),
+            false => http::Request::patch(path),
         };
         let user = Some(&self.admitted.caller.principal);
         let exchange = async {
@@ -235,6 +254,9 @@ impl Call<'_> {
         let why = answer["message"].as_str().unwrap_or_default();
         Err(match code {
             200 => return Ok(answer),
+            400 if self.is_for_pods() => ApiError::method_not_allowed(format!(
+                "the krake-node of {site} is too old to change pods: ask its operator to upgrade it"
+            )),
             403 => ApiError::forbidden(why),
             404 => ApiError::not_found(of.group(), plural, name),
             405 => ApiError::method_not_allowed(why),
@@ -348,18 +370,13 @@ impl Call<'_> {
         self,
         origin: &Origin,
         claim: &Value,
-        mut request: Request,
+        request: Request,
     ) -> Result<Response, ApiError> {
         let (namespace, name) = self.names();
-        // A copy of the claim shows what the request changes, whatever kind of patch it is.
-        request.headers_mut().remove(header::ACCEPT);
-        let tried = self.service_with(claim).handle(request).await;
-        if !tried.status().is_success() {
-            return Ok(tried);
-        }
-        let wanted = json_of(tried).await;
-        let wanted =
-            wanted.ok_or_else(|| ApiError::internal("the changed claim cannot be read"))?;
+        let wanted = match self.try_on(claim, request).await {
+            Ok(wanted) => wanted,
+            Err(refusal) => return Ok(*refusal),
+        };
         let size = growth_of(claim, &wanted)
             .map_err(|cause| ApiError::invalid("", self.mirror.of.name(), name, vec![cause]))?;
         let mut claim = claim.clone();
@@ -372,9 +389,9 @@ impl Call<'_> {
             }
             let order = Order {
                 uid: claim.view().uid().to_owned(),
-                grace_seconds: None,
                 dry_run: self.asked.is_dry_run,
                 storage: size,
+                ..Order::default()
             };
             let mut grown = self.send(origin, name, &order).await?;
             self.refresh().await;

@@ -68,6 +68,8 @@ enum Row {
     Service,
     /// CPU and memory for 10,000 waiting Jobs.
     Waiting,
+    /// The time to list one Job's pods among 2,000 Jobs, and among 20.
+    Selector,
     /// A site lowers its power limit, and another one wants power, while Jobs keep coming.
     Power,
 }
@@ -197,6 +199,38 @@ impl Lab {
             "| 200 Jobs: makespan, s; over the lower bound (goal: 1.15); sites; Jobs that started twice | {took:.1}; {:.2}; {}; {again} |",
             took / bound.as_secs_f64(),
             runs.iter().map(|run| &run.site).unique().count(),
+        );
+    }
+
+    async fn selector(&self) {
+        let small =
+            |namespace, at| job(namespace, &format!("j{at:04}"), 10, Duration::from_secs(1));
+        let all = [("few", 20), ("many", 2000)]
+            .map(|(name, count)| (0..count).map(move |at| small(name, at)));
+        self.submit(&Vec::from_iter(all.into_iter().flatten()))
+            .await;
+        self.finish(2020, LIMIT);
+        while self.net.sites()[0]
+            .get(&["applications", "job_j1999", "-n", "many"])
+            .is_some()
+        {
+            sleep(Duration::from_secs(1)).await;
+        }
+        sleep(IDLE_TIME).await;
+        let mut times = [Vec::new(), Vec::new()];
+        for round in 0..400 {
+            let (namespace, job) = (["few", "many"][round % 2], round / 2 % 20);
+            let path =
+                format!("/api/v1/namespaces/{namespace}/pods?labelSelector=job-name%3Dj{job:04}");
+            let (start, request) = (Instant::now(), http::Request::get(path).body(Vec::new()));
+            let list: Value = self.node.request(request.unwrap()).await.unwrap();
+            times[round % 2].push(1e3 * seconds(start, Instant::now()));
+            assert_eq!(list["items"].as_array().unwrap().len(), 1);
+        }
+        let [few, many] = times.map(median);
+        println!(
+            "| one Job's pods listed among 20 Jobs, median ms; among 2,000; their ratio (goal: 2) | {few:.1}; {many:.1}; {:.2} |",
+            many / few
         );
     }
 
@@ -481,6 +515,7 @@ pub async fn run(options: &JobOptions) {
             Row::Large => lab.large().await,
             Row::Service => lab.service().await,
             Row::Waiting => lab.waiting().await,
+            Row::Selector => lab.selector().await,
             Row::Power => lab.power().await,
         }
     }

@@ -35,13 +35,26 @@ const EVENTS_AT_ONCE: usize = 32;
 /// that keeps few old events.
 pub const BOOKMARK_INTERVAL: Duration = Duration::from_secs(10);
 
+/// An object before and after a change.
+type Pair = (Option<Arc<Value>>, Option<Arc<Value>>);
+
+/// A request extension for the watch of a mirror, in which objects keep the revisions of other
+/// stores. Its log cannot continue from these, so the watch gets a bookmark after its events.
+#[derive(Clone, Debug, Default)]
+pub struct Missed {
+    /// The changes since the revision of the request.
+    pub changes: Vec<Pair>,
+    /// The revision of the mirror that has them. 0 if the log has all that the watch needs.
+    pub revision: u64,
+}
+
 impl Service {
     pub(super) async fn watch(
         self: &Arc<Self>,
         headers: &HeaderMap,
         target: &Target,
         query: &Query,
-        (Stopping(stopping), permit): (Stopping, Option<Arc<dyn Permit>>),
+        (Stopping(stopping), permit, missed): (Stopping, Option<Arc<dyn Permit>>, Option<Missed>),
     ) -> Result<Response<Body>, ApiError> {
         let (labels, fields) = selectors(&target.kind, query)?;
         check_watch_options(query)?;
@@ -69,7 +82,8 @@ impl Service {
             revision = listing.revision;
             initial = listing.items;
         } else {
-            revision = number(from.unwrap_or_default())?;
+            let caught_up = missed.as_ref().map(|it| it.revision).filter(|it| *it > 0);
+            revision = caught_up.map_or_else(|| number(from.unwrap_or_default()), Ok)?;
             let events = self.store.events(&target.kind, scope);
             position = match events.position_after(revision) {
                 Ok(position) => position,
@@ -91,6 +105,7 @@ impl Service {
             .min(WATCH_TIME);
         let (sender, receiver) = mpsc::channel(EVENTS_AHEAD);
         let watch = Watch {
+            is_mirror: missed.is_some(),
             service: Arc::clone(self),
             target: target.clone(),
             labels,
@@ -102,7 +117,13 @@ impl Service {
         };
         tokio::spawn(async move {
             let initial = (initial, room);
-            let work = watch.run(initial, initially == Some(true), revision, position);
+            let work = async {
+                if watch.catch_up(missed.unwrap_or_default()).await {
+                    watch
+                        .run(initial, initially == Some(true), revision, position)
+                        .await;
+                }
+            };
             let limited = tokio::time::timeout(time, work);
             let _ = stopping.run_until_cancelled(limited).await;
         });
@@ -129,11 +150,32 @@ struct Watch {
     fields: FieldSelector,
     form: Form,
     bookmarks: bool,
+    is_mirror: bool,
     permit: Option<Arc<dyn Permit>>,
     sender: mpsc::Sender<Result<Bytes, std::convert::Infallible>>,
 }
 
 impl Watch {
+    /// Sends the changes that the log does not have. `false` if the client is gone.
+    async fn catch_up(&self, Missed { changes, revision }: Missed) -> bool {
+        let is_empty = changes.is_empty();
+        for pair in changes {
+            let (word, object) = match [pair.0, pair.1].map(|it| it.filter(|it| self.selects(it))) {
+                [None, None] => continue,
+                [None, Some(new)] => ("ADDED", new),
+                [Some(_), Some(new)] => ("MODIFIED", new),
+                [Some(mut old), None] => {
+                    set_revision(Arc::make_mut(&mut old), revision);
+                    ("DELETED", old)
+                }
+            };
+            if !self.send(word, &object).await {
+                return false;
+            }
+        }
+        is_empty || !self.bookmarks || self.bookmark(revision, false).await
+    }
+
     /// Runs until the client disconnects, the position is no longer in the log, or the caller stops
     /// it.
     async fn run(
@@ -198,7 +240,9 @@ impl Watch {
                         let Some(line) = self.told(log, at, &event) else {
                             continue;
                         };
-                        if !self.may_see(at, &mut permitted).await || !self.tell(line).await {
+                        if !self.may_see(at, &mut permitted).await
+                            || !self.pass(line, revision).await
+                        {
                             return;
                         }
                     }
@@ -365,6 +409,12 @@ impl Watch {
             return Some(log.line(at, &kind.version, || self.line(word, &object)));
         }
         Some(self.line(word, &object))
+    }
+
+    /// Sends the line of an event. `false` if the client is gone.
+    async fn pass(&self, line: Bytes, revision: u64) -> bool {
+        let needs_bookmark = self.is_mirror && self.bookmarks;
+        self.tell(line).await && (!needs_bookmark || self.bookmark(revision, false).await)
     }
 
     async fn send(&self, word: &str, object: &Value) -> bool {

@@ -25,6 +25,7 @@ pub struct MemoryStore {
     state: Mutex<MemoryState>,
     events: EventLog,
     journal: Option<Box<dyn Journal>>,
+    clock: Option<Box<dyn Fn(u64) -> u64 + Send + Sync>>,
 }
 
 /// Records the changes of a [`MemoryStore`], so that they survive a crash.
@@ -122,6 +123,7 @@ impl MemoryStore {
             state: Mutex::new(state),
             events: EventLog::new(room(EVENTS_MAX), revision),
             journal,
+            clock: None,
         }
     }
 
@@ -131,6 +133,16 @@ impl MemoryStore {
         let revision = self.state.lock().revision;
         Self {
             events: EventLog::new(room(capacity), revision),
+            ..self
+        }
+    }
+
+    /// Makes this a mirror of other stores: an object that has a revision keeps it. `next` gives each
+    /// change a revision above a given one.
+    #[must_use]
+    pub fn with_clock(self, next: impl Fn(u64) -> u64 + Send + Sync + 'static) -> Self {
+        Self {
+            clock: Some(Box::new(next)),
             ..self
         }
     }
@@ -167,8 +179,12 @@ impl MemoryStore {
         gone: bool,
     ) -> Result<Arc<Value>, ApiError> {
         let resource = (kind.group.clone(), kind.plural.clone());
-        let revision = state.revision + 1;
-        set_revision(&mut object, revision);
+        let own = self.clock.as_ref().map_or(0, |_| revision_of(&object));
+        let revision =
+            (self.clock.as_ref()).map_or(state.revision + 1, |next| next(state.revision.max(own)));
+        if own == 0 || gone {
+            set_revision(&mut object, revision);
+        }
         if let Some(journal) = &self.journal {
             journal
                 .note(revision, &resource, &object, gone)

@@ -12,7 +12,7 @@ use super::status::number;
 use super::{Changes, annotate, kind};
 
 /// The label that tells the ReplicaSets of a Deployment apart.
-pub(crate) const HASH: &str = "pod-template-hash";
+pub const HASH: &str = "pod-template-hash";
 
 pub(crate) fn revision_of(derived: &Value) -> u64 {
     let noted = derived.view().annotation(REVISION);

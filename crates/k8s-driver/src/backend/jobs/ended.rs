@@ -113,6 +113,15 @@ impl Jobs {
             .collect()
     }
 
+    /// The metadata of such a Job, by its names in the federation.
+    pub(crate) fn ended_job(&self, namespace: &str, name: &str) -> Option<Value> {
+        let ended = self.ended.lock();
+        let mut all = ended.iter();
+        let ((place, _), job) =
+            all.find(|((_, own), job)| own == name && job.app.1.namespace == namespace)?;
+        Some(json!({"metadata": {"namespace": place, "uid": job.uid}}))
+    }
+
     /// Whether a namespace of the cluster has such a Job, or may have one.
     pub(crate) fn has_ended(&self, cache: &Cache, place: &str) -> bool {
         let ended = self.ended.lock();

@@ -112,13 +112,16 @@ pub(super) fn schema(catalog: &Catalog, write: &mut Write<'_>) -> Result<(), Api
     if write.old.is_none_or(account::is_implied) {
         check_namespace(catalog, write.namespace())?;
     }
+    if write.is_job() && write.old.is_none() {
+        krake_plain::shown::new_job(write.object);
+    }
     if write.class() == Class::Plain {
         krake_kube_kinds::admit(write.kind, write.old, write.object)?;
     }
     keep_annotations(&OURS, write.old, write.object);
     if write.is_job() {
         keep_annotations(&[PLACED, SITE], write.old, write.object);
-        // A Job that was read in a list has this label.
+        // The Job that its client has read may have had another site.
         if let Some(Value::Object(labels)) = write.object.pointer_mut("/metadata/labels") {
             labels.remove(SITE);
         }

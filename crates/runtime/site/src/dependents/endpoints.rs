@@ -9,7 +9,8 @@ use krake_model::Viewed as _;
 use krake_plain::endpoints::{endpoints, slices};
 use serde_json::Value;
 
-use super::mirror::{Mirror, new_store, objects_in, replace};
+use super::Selection;
+use super::mirror::{Mirror, objects_in, replace};
 use super::names::Named;
 
 /// The shortest time between two comparisons while a client watches.
@@ -22,14 +23,15 @@ const DUTY: u32 = 10;
 pub struct Endpoints {
     /// The objects of the namespaces that clients have asked for.
     pub store: Arc<MemoryStore>,
-    pods: Arc<Mirror>,
+    /// The mirror of pods.
+    pub pods: Arc<Mirror>,
     writing: tokio::sync::Mutex<()>,
 }
 
 impl Endpoints {
     pub(super) fn new(pods: Arc<Mirror>) -> Self {
         Self {
-            store: new_store(),
+            store: pods.versions.new_store(),
             pods,
             writing: tokio::sync::Mutex::default(),
         }
@@ -37,7 +39,7 @@ impl Endpoints {
 
     /// Asks the sites for their pods. Returns warnings about those that do not answer.
     pub async fn refresh(&self, kind: &Kind, namespace: Option<&str>) -> Vec<String> {
-        let warnings = self.pods.refresh(namespace, Instant::now()).await;
+        let warnings = self.pods.refresh(&Selection::all(namespace)).await;
         self.show(kind, namespace).await;
         warnings
     }
@@ -51,7 +53,8 @@ impl Endpoints {
         }
         let services = krake_kube_kinds::find("Service").into_iter();
         let mut now = BTreeMap::<String, Named>::new();
-        for service in services.flat_map(|kind| self.pods.in_catalog(&kind, namespace)) {
+        for service in services.flat_map(|kind| self.pods.in_catalog(&kind, namespace, |_, _| true))
+        {
             let place = service.view().namespace();
             let pods = pods.get(place).map_or(&[][..], Vec::as_slice);
             let objects = match kind.group.is_empty() {
@@ -77,7 +80,7 @@ impl Endpoints {
             }
         };
         tokio::select! {
-            () = Arc::clone(&self.pods).follow(namespace.clone()) => {}
+            () = Arc::clone(&self.pods).follow(Selection::all(namespace.as_deref())) => {}
             () = compare => {}
         }
     }

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use krake_model::keys::{APP_LABEL, OBJECT, ORIGIN, SITE_LABEL};
 use krake_model::{AppKey, NodeId, Viewed as _};
-use krake_workload::shipped::has_ended;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -41,6 +40,8 @@ impl Origin {
 /// An object as users see it: in its namespace of the federation, with its application and site.
 pub(super) fn shown(mut object: Value, app: &AppKey, origin: &Origin) -> Value {
     let metadata = &mut object["metadata"];
+    // The version of a site's cluster means nothing at a node.
+    metadata["resourceVersion"] = Value::Null;
     metadata["namespace"] = app.namespace.as_str().into();
     metadata["labels"][APP_LABEL] = app.name.as_str().into();
     metadata["labels"][SITE_LABEL] = origin.site.as_str().into();
@@ -110,20 +111,8 @@ pub(super) fn join(objects: &mut Named, mut stored: Value) {
     let mut namesakes = namesakes.take_while(|(other, _)| other.starts_with(&name));
     let found = namesakes.find(|(_, pod)| is_it(pod));
     let found = found.map(|(name, _)| name.clone());
-    if let Some(mut running) = found.and_then(|name| objects.remove(&name)) {
-        let (own, theirs) = (&mut stored["metadata"], &running["metadata"]);
-        for (part, key) in [
-            ("labels", APP_LABEL),
-            ("labels", SITE_LABEL),
-            ("annotations", ORIGIN),
-            ("annotations", OBJECT),
-        ] {
-            own[part][key] = theirs[part][key].clone();
-        }
-        stored["spec"] = running["spec"].take();
-        if !has_ended(&stored) {
-            stored["status"] = running["status"].take();
-        }
+    if let Some(running) = found.and_then(|name| objects.remove(&name)) {
+        krake_plain::shown::pod(&mut stored, &running);
     }
     objects.insert(name, stored);
 }

@@ -76,11 +76,7 @@ impl Sites {
 
     /// The sites that may have dependents of a kind. Claims outlast their applications, and so do the
     /// pods of Jobs.
-    pub(super) fn having(
-        &self,
-        kind: DependentKind,
-        namespace: Option<&str>,
-    ) -> BTreeMap<NodeId, String> {
+    pub fn having(&self, kind: DependentKind, namespace: Option<&str>) -> BTreeMap<NodeId, String> {
         let (catalog, mut sites) = (&self.federation.catalog, self.running(namespace));
         if kind == DependentKind::Pod {
             let prefix = records::object_key(jobs::PLURAL, namespace.unwrap_or_default(), "");

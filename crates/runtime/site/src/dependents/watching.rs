@@ -10,6 +10,7 @@ use krake_node_catalog::records;
 use krake_node_objects::store::derived;
 use serde_json::{Value, json};
 
+use super::Selection;
 use super::mirror::Mirror;
 
 /// The shortest time between two looks at the sites.
@@ -24,11 +25,13 @@ const JOBS_BELIEVED_TIME: Duration = Duration::from_secs(5);
 const DUTY: u32 = 5;
 
 impl Mirror {
-    /// Follows the changes of a namespace, until it is dropped.
-    pub async fn follow(self: Arc<Self>, namespace: Option<String>) {
-        let namespace = namespace.as_deref();
+    /// Follows the changes of some objects, until it is dropped.
+    pub async fn follow(self: Arc<Self>, selection: Selection) {
         // A silent site must not delay the changes of the catalog.
-        tokio::join!(self.follow_sites(namespace), self.follow_catalog(namespace));
+        tokio::join!(
+            self.follow_sites(&selection),
+            self.follow_catalog(&selection)
+        );
     }
 
     /// A value that stays the same while the dependents do. It costs the clusters nothing. `None`
@@ -43,7 +46,7 @@ impl Mirror {
         Some(json!([Vec::from_iter(sites.values()), versions]))
     }
 
-    async fn follow_sites(&self, namespace: Option<&str>) {
+    async fn follow_sites(&self, selection: &Selection) {
         let believed = match self.of {
             DependentKind::Job => JOBS_BELIEVED_TIME,
             DependentKind::Pod | DependentKind::Claim => BELIEVED_TIME,
@@ -53,18 +56,18 @@ impl Mirror {
         loop {
             let slept = Instant::now();
             tokio::time::sleep(pause).await;
-            let version = self.version(namespace).await;
+            let version = self.version(selection.namespace.as_deref()).await;
             if last
                 .as_ref()
                 .is_some_and(|(last, at)| version.as_ref() == Some(last) && at.elapsed() < believed)
             {
                 continue;
             }
-            // Watches share a look. One from before the version does not settle it.
+            // Watches share their requests to the sites. A shared answer may be older than this version.
             let begun = Instant::now();
             let is_repeated = version.is_some() && version == seen;
             let since = if is_repeated { begun } else { slept };
-            let is_whole = self.refresh(namespace, since).await.is_empty();
+            let is_whole = self.refresh_since(selection, since).await.is_empty();
             last = version
                 .clone()
                 .zip((is_repeated && is_whole).then_some(begun));
@@ -73,7 +76,8 @@ impl Mirror {
         }
     }
 
-    async fn follow_catalog(&self, namespace: Option<&str>) {
+    async fn follow_catalog(&self, selection: &Selection) {
+        let namespace = selection.namespace.as_deref();
         let kinds = self.owners.iter().chain([&self.kind]);
         let prefix = |plural| records::object_key(plural, namespace.unwrap_or_default(), "");
         let prefixes = Vec::from_iter(kinds.map(|kind| prefix(&kind.plural)));
@@ -92,7 +96,7 @@ impl Mirror {
         loop {
             rounds.skip();
             let begun = Instant::now();
-            self.show(namespace).await;
+            self.show(selection).await;
             tokio::time::sleep(CATALOG_INTERVAL.max(begun.elapsed() * DUTY)).await;
             while !rounds.next().await.iter().any(matters) {}
         }

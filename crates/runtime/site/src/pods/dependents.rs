@@ -28,8 +28,8 @@ pub struct Listed {
     pub failed: Vec<(String, String)>,
 }
 
-/// The query of a request that deletes a dependent, or grows a claim.
-#[derive(Debug, Serialize, Deserialize)]
+/// The query of a request that deletes or changes a dependent.
+#[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Order {
     /// The UID of the object. Another one of its name stays as it is.
@@ -40,11 +40,42 @@ pub struct Order {
     pub dry_run: bool,
     /// The new size of a claim.
     pub storage: Option<String>,
+    /// A merge patch of the labels and annotations of a pod, in JSON.
+    pub metadata: Option<String>,
+    /// The ephemeral containers that a pod gets, in JSON.
+    pub containers: Option<String>,
 }
 
-#[derive(Deserialize)]
+impl Order {
+    /// Whether it deletes its object.
+    pub const fn deletes(&self) -> bool {
+        self.storage.is_none() && self.metadata.is_none() && self.containers.is_none()
+    }
+
+    fn alteration(&self, method: &Method, kind: DependentKind) -> Option<Alteration> {
+        let (is_patch, grace_seconds) = (method == Method::PATCH, self.grace_seconds);
+        match (kind, &self.metadata, &self.containers) {
+            _ if self.deletes() => (!is_patch).then_some(Alteration::Delete { grace_seconds }),
+            (DependentKind::Claim, None, None) => self.storage.clone().map(Alteration::Grow),
+            (DependentKind::Pod, Some(patch), None) => {
+                let patch = json!({"metadata": serde_json::from_str::<Value>(patch).ok()?});
+                let is_free = krake_workload::reserved::used_in(&patch).is_empty();
+                is_free.then(|| Alteration::Relabel(patch["metadata"].clone()))
+            }
+            (DependentKind::Pod, None, Some(added)) => {
+                serde_json::from_str(added).ok().map(Alteration::Debug)
+            }
+            _ => None,
+        }
+    }
+}
+
+/// The objects that are wanted. The answer may have more.
+#[derive(Default, Deserialize)]
 struct Scope {
     namespace: Option<String>,
+    name: Option<String>,
+    labels: Option<String>,
 }
 
 /// Three parts of a path.
@@ -61,7 +92,7 @@ pub(super) fn routes() -> Router<Arc<Site>> {
     let mut router = Router::new().route("/events/{namespace}/{kind}/{name}", get(events));
     for kind in DependentKind::ALL {
         let list = move |State(site): State<Arc<Site>>, Query(scope): Query<Scope>| async move {
-            Json(site.list(kind, scope.namespace.as_deref()).await)
+            Json(site.list(kind, &scope).await)
         };
         let alter = move |State(site): State<Arc<Site>>,
                           Path(path),
@@ -79,26 +110,36 @@ pub(super) fn routes() -> Router<Arc<Site>> {
     router
 }
 
-/// The dependents of a backend. With a `name`, the others may be missing.
+/// The dependents of a backend.
 async fn dependents(
     driver: &dyn Backend,
     kind: DependentKind,
-    (namespace, name): (Option<&str>, Option<&str>),
+    scope: &Scope,
 ) -> Result<Vec<Dependent>, BackendError> {
+    let namespace = scope.namespace.as_deref();
     if kind != DependentKind::Pod {
         return driver.list_dependents(kind, namespace).await;
     }
-    let pods = driver.list_instances(namespace, name).await?.into_iter();
-    let pods = pods.map(|Instance { app, pod }| Dependent { app, object: pod });
+    let name = scope
+        .name
+        .as_deref()
+        .filter(|name| name.split('.').all(krake_model::ids::is_dns_label));
+    let pods = match &scope.labels {
+        Some(labels) => driver.select_instances(namespace, labels).await?,
+        None => driver.list_instances(namespace, name).await?,
+    };
+    let pods = pods
+        .into_iter()
+        .map(|Instance { app, pod }| Dependent { app, object: pod });
     Ok(pods.collect())
 }
 
 impl Site {
-    async fn list(&self, kind: DependentKind, namespace: Option<&str>) -> Listed {
+    async fn list(&self, kind: DependentKind, scope: &Scope) -> Listed {
         let mut listed = Listed::default();
         for backend in &self.backends {
             let name = || backend.name.clone();
-            match dependents(&*backend.driver, kind, (namespace, None)).await {
+            match dependents(&*backend.driver, kind, scope).await {
                 Ok(found) => {
                     let found = found.into_iter().map(|one| (name(), one.app, one.object));
                     listed.objects.extend(found);
@@ -117,35 +158,42 @@ impl Site {
         (method, order): (Method, Order),
         headers: HeaderMap,
     ) -> Result<Value, ApiError> {
-        let (group, plural, grace_seconds) = (kind.group(), kind.plural(), order.grace_seconds);
-        let (alteration, verbs) = match (method, order.storage, kind) {
-            (Method::DELETE, None, _) => (
-                Alteration::Delete { grace_seconds },
-                ["delete", "deletecollection"],
-            ),
-            (Method::PATCH, Some(size), DependentKind::Claim) => {
-                (Alteration::Grow(size), ["patch", "update"])
+        let (group, plural) = (kind.group(), kind.plural());
+        let alteration = order.alteration(&method, kind);
+        let alteration = alteration.ok_or_else(|| {
+            ApiError::bad_request(format!("{plural} cannot be changed in this way"))
+        })?;
+        let (verbs, resource) = match alteration {
+            Alteration::Delete { .. } => (["delete", "deletecollection"], plural),
+            Alteration::Debug(_) => {
+                self.require_shells(&backend)?;
+                (["patch", "update"], "pods/ephemeralcontainers")
             }
-            _ => return Err(ApiError::bad_request("only a claim has a size")),
+            Alteration::Grow(_) | Alteration::Relabel(_) => (["patch", "update"], plural),
         };
         let authorize = |verb| {
-            let right = Some(Wanted::new(verb, group, plural));
+            let right = Some(Wanted::new(verb, group, resource));
             self.authorize(&headers, right, [&backend, &namespace, &name])
         };
         let principal = authorize(verbs[1]).or_else(|_| authorize(verbs[0]))?;
         let missing = || ApiError::not_found(group, plural, &name);
         let driver = self.driver(&backend).ok_or_else(missing)?;
-        let found = dependents(driver, kind, (Some(&namespace), Some(&name))).await;
+        let scope = Scope {
+            namespace: Some(namespace.clone()),
+            name: Some(name.clone()),
+            labels: None,
+        };
+        let found = dependents(driver, kind, &scope).await;
         let found = found.map_err(|error| self.failed(&error))?.into_iter();
         let object = found
             .map(|one| one.object)
             .find(|object| object.view().uid() == order.uid && object.view().name() == name);
         let object = object.ok_or_else(missing)?;
-        if kind == DependentKind::Pod {
+        if kind == DependentKind::Pod && order.containers.is_none() {
             require_controller(&object)?;
         }
         if !order.dry_run {
-            info!(user = ?principal.name, namespace, plural, name, ?alteration, "a user changes an object");
+            info!(user = ?principal.name, namespace, plural, name, verb = verbs[0], resource, "a user changes an object");
         }
         let altered = driver.alter_dependent((kind, &object), &alteration, order.dry_run);
         let altered = altered.await.map_err(|error| self.failed(&error))?;

@@ -1,0 +1,190 @@
+//! What a node adds to a stored Job or Pod whenever it shows one, and removes again from a write.
+//!
+//! These values are not stored, so no leader sends them to a site, and no digest depends on them.
+
+use krake_model::Viewed as _;
+use krake_model::keys::{APP_LABEL, OBJECT, ORIGIN, SITE, SITE_LABEL};
+use krake_workload::shipped::{has_ended, origin};
+use serde_json::{Value, json};
+
+/// The labels with the UID of a pod's Job. The first one selects the pods.
+pub const JOB_UIDS: [&str; 2] = ["batch.kubernetes.io/controller-uid", "controller-uid"];
+/// The labels with its name.
+pub const JOB_NAMES: [&str; 2] = ["batch.kubernetes.io/job-name", "job-name"];
+const TEMPLATE_LABELS: &str = "/spec/template/metadata/labels";
+
+fn labels_at<'a>(object: &'a Value, at: &str) -> impl Iterator<Item = (&'a String, &'a Value)> {
+    (object.pointer(at).and_then(Value::as_object).into_iter()).flatten()
+}
+
+/// Gives a Job the labels and the selector that Kubernetes generates, and the label of its site.
+pub fn job(job: &mut Value, site: Option<&str>) {
+    let mut template =
+        Value::from_iter(labels_at(job, TEMPLATE_LABELS).map(|(key, value)| (key, value.clone())));
+    let has_none = labels_at(job, "/metadata/labels").next().is_none();
+    let is_own = |(key, value): (&String, &Value)| job["metadata"]["labels"][key] == *value;
+    let inherits = has_none || template != json!({}) && labels_at(&template, "").all(is_own);
+    if job["spec"]["manualSelector"] != true && job["spec"]["template"].is_object() {
+        for key in JOB_UIDS {
+            template[key] = job.view().uid().into();
+        }
+        for key in JOB_NAMES {
+            template[key] = job.view().name().into();
+        }
+        job["spec"]["selector"] = json!({"matchLabels": {JOB_UIDS[0]: job.view().uid()}});
+        job["spec"]["template"]["metadata"]["labels"] = template.clone();
+    }
+    for (key, value) in labels_at(&template, "").filter(|_| inherits) {
+        job["metadata"]["labels"][key] = value.clone();
+    }
+    if let Some(site) = site {
+        job["metadata"]["labels"][SITE] = site.into();
+    }
+}
+
+/// Prepares a new Job for the catalog. Without labels, it keeps those of its template. The copy of
+/// a Job that a node has shown loses the values of that Job.
+pub fn new_job(job: &mut Value) {
+    let selector = &job["spec"]["selector"]["matchLabels"];
+    if job["spec"]["manualSelector"] != true && JOB_UIDS.iter().any(|key| selector[key].is_string())
+    {
+        job["spec"]
+            .as_object_mut()
+            .map(|spec| spec.remove("selector"));
+        for at in [TEMPLATE_LABELS, "/metadata/labels"] {
+            if let Some(Value::Object(labels)) = job.pointer_mut(at) {
+                labels.retain(|key, _| !JOB_UIDS.contains(&&**key) && !JOB_NAMES.contains(&&**key));
+            }
+        }
+    }
+    let inherited = job
+        .pointer(TEMPLATE_LABELS)
+        .filter(|all| **all != json!({}));
+    let has_none = labels_at(job, "/metadata/labels").next().is_none();
+    if let Some(labels) = inherited.filter(|_| has_none).cloned() {
+        job["metadata"]["labels"] = labels;
+    }
+}
+
+/// Gives a stored Pod the spec, the status and the marks of the pod that runs it at a site.
+pub fn pod(stored: &mut Value, running: &Value) {
+    let is_applied =
+        origin(running).map(|(_, generation)| generation) >= stored.view().generation();
+    for (part, key) in [
+        ("labels", APP_LABEL),
+        ("labels", SITE_LABEL),
+        ("annotations", ORIGIN),
+        ("annotations", OBJECT),
+    ] {
+        stored["metadata"][part][key] = running["metadata"][part][key].clone();
+    }
+    if is_applied {
+        stored["spec"] = running["spec"].clone();
+    } else if let Some(name) = running["spec"].get("nodeName") {
+        stored["spec"]["nodeName"] = name.clone();
+    }
+    // Each ephemeral container has changed the spec at the site.
+    let added = krake_workload::list(&stored["spec"], "ephemeralContainers").len() as i64;
+    stored["metadata"]["generation"] = (stored.view().generation().unwrap_or(1) + added).into();
+    if !has_ended(stored) {
+        stored["status"] = running["status"].clone();
+    }
+}
+
+/// Removes from an object or a patch what its client has only sent back from `shown`.
+pub fn take_back(written: &mut Value, shown: &Value, stored: &Value) {
+    if shown == stored {
+        return;
+    }
+    match written {
+        same if same == shown => *same = stored.clone(),
+        Value::Object(fields) => fields.retain(|key, value| {
+            let was_null = value.is_null();
+            take_back(value, &shown[key], &stored[key]);
+            let is_emptied = stored[key].is_null() && shown[key] != *value && *value == json!({});
+            was_null || !value.is_null() && !is_emptied
+        }),
+        Value::Array(items) => items.retain_mut(|item| {
+            let [shown, stored] = [shown, stored].map(|list| {
+                let mut all = list.as_array().into_iter().flatten();
+                let is_it = |other: &&Value| match item.get("name") {
+                    Some(name) => other["name"] == *name && other["mountPath"] == item["mountPath"],
+                    None => *other == item,
+                };
+                all.find(is_it).unwrap_or(&Value::Null)
+            });
+            take_back(item, shown, stored);
+            !item.is_null()
+        }),
+        _ => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn stored_job(labels: &Value) -> Value {
+        let mut stored = crate::object("batch/v1", "Job", "train");
+        stored["spec"] = json!({"template": {"metadata": {"labels": labels}, "spec": {}}});
+        stored
+    }
+
+    #[test]
+    fn a_job_shows_what_kubernetes_generates_and_stores_none_of_it() {
+        for labels in [json!({"team": "blue"}), json!({})] {
+            let mut stored = stored_job(&labels);
+            new_job(&mut stored);
+            let mut shown = stored.clone();
+            job(&mut shown, Some("oslo"));
+            let template = &shown["spec"]["template"];
+            assert_eq!(template.view().label("controller-uid"), Some("Job-train"));
+            assert_eq!(
+                shown["spec"]["selector"]["matchLabels"][JOB_UIDS[0]],
+                "Job-train"
+            );
+            assert_eq!(shown.view().label("team"), labels["team"].as_str());
+            assert_eq!(shown.view().label("job-name"), Some("train"));
+
+            let mut written = shown.clone();
+            written["spec"]["suspend"] = true.into();
+            take_back(&mut written, &shown, &stored);
+            let mut wanted = stored.clone();
+            wanted["spec"]["suspend"] = true.into();
+            assert_eq!(written, wanted);
+
+            new_job(&mut shown);
+            assert_eq!(shown["spec"], stored["spec"]);
+        }
+    }
+
+    #[test]
+    fn a_manual_selector_stays() {
+        let mut stored = stored_job(&json!({"controller-uid": "own"}));
+        stored["spec"]["manualSelector"] = true.into();
+        stored["spec"]["selector"] = json!({"matchLabels": {"controller-uid": "own"}});
+        let mut shown = stored.clone();
+        new_job(&mut shown);
+        job(&mut shown, None);
+        assert_eq!(shown["spec"], stored["spec"]);
+    }
+
+    #[test]
+    fn a_pod_is_written_back_without_what_its_cluster_has_added() {
+        let (own, token) = (
+            json!({"name": "a", "mountPath": "/a"}),
+            json!({"name": "token"}),
+        );
+        let stored = json!({"containers": [{"name": "c", "image": "1", "volumeMounts": [own]}]});
+        let shown = json!({"nodeName": "n", "tolerations": [{"key": "not-ready"}], "containers":
+            [{"name": "c", "image": "1", "imagePullPolicy": "Always", "volumeMounts": [own, token]}]});
+        let (mut written, mut wanted) = (shown.clone(), stored.clone());
+        written["tolerations"] = json!([{"key": "not-ready"}, {"key": "own"}]);
+        wanted["tolerations"] = json!([{"key": "own"}]);
+        for pod in [&mut written, &mut wanted] {
+            (pod["containers"][0]["image"], pod["removed"]) = ("2".into(), Value::Null);
+        }
+        take_back(&mut written, &shown, &stored);
+        assert_eq!(written, wanted);
+    }
+}

@@ -62,6 +62,75 @@ pub fn group(registry: &Registry, name: &str) -> Option<Value> {
     }))
 }
 
+/// The media type of [`aggregated`].
+pub const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
+
+/// Answers `GET /api` or `GET /apis` with all kinds of the groups. That saves a client one request
+/// for each version of a group.
+pub fn aggregated(registry: &Registry, is_core: bool) -> Value {
+    let group = |name: &str, versions: Vec<&str>| {
+        let versions = versions.into_iter().filter_map(|version| {
+            let listed = resources(registry, name, version)?;
+            let nested = nested(name, version, items(&listed["resources"]));
+            Some(json!({"version": version, "freshness": "Current", "resources": nested}))
+        });
+        json!({"metadata": {"name": name}, "versions": Vec::from_iter(versions)})
+    };
+    let all = if is_core {
+        let core = core_versions(registry);
+        vec![group(
+            "",
+            items(&core["versions"]).iter().map(text).collect(),
+        )]
+    } else {
+        let one = |one: &Value| {
+            let versions = items(&one["versions"]).iter();
+            group(
+                text(&one["name"]),
+                versions.map(|v| text(&v["version"])).collect(),
+            )
+        };
+        items(&groups(registry)["groups"]).iter().map(one).collect()
+    };
+    json!({"kind": "APIGroupDiscoveryList", "apiVersion": "apidiscovery.k8s.io/v2", "metadata": {},
+        "items": all})
+}
+
+fn items(list: &Value) -> &[Value] {
+    list.as_array().map_or(&[], Vec::as_slice)
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+/// The entries of [`resources`], with each subresource inside the resource that it follows.
+fn nested(group: &str, version: &str, listed: &[Value]) -> Vec<Value> {
+    let kind_of = |one: &Value| {
+        json!({"group": one["group"].as_str().unwrap_or(group), "kind": one["kind"],
+            "version": one["version"].as_str().unwrap_or(version)})
+    };
+    let part = |one: &Value| {
+        let name = text(&one["name"]).rsplit('/').next();
+        json!({"subresource": name, "responseKind": kind_of(one), "verbs": one["verbs"]})
+    };
+    let families = listed.chunk_by(|_, next| text(&next["name"]).contains('/'));
+    let resource = |(one, parts): (&Value, &[Value])| {
+        let scope = if one["namespaced"] == true {
+            "Namespaced"
+        } else {
+            "Cluster"
+        };
+        json!({"resource": one["name"], "singularResource": one["singularName"], "scope": scope,
+            "responseKind": kind_of(one), "verbs": one["verbs"], "shortNames": one["shortNames"],
+            "categories": one["categories"], "subresources": Vec::from_iter(parts.iter().map(part))})
+    };
+    families
+        .filter_map(<[Value]>::split_first)
+        .map(resource)
+        .collect()
+}
+
 /// The subresources of pods, each with its kind. Dynamic clients use only those that are listed.
 const OF_PODS: [(&str, &str); 4] = [
     ("attach", "PodAttachOptions"),

@@ -1,12 +1,12 @@
-//! Parses JSON from requests. `serde_json` would take the last of two equal keys. Here they are an
-//! error, as with the API server's strict field validation.
+//! Parses JSON from requests. `serde_json` would silently take the last of two equal keys. Here
+//! they are noted, so that the request can be refused.
 
 use std::fmt;
 
-use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
+use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
-use crate::error::ApiError;
+use crate::error::{ApiError, Cause};
 
 /// How deep an object may be nested, including what the server adds. Lists and events nest it a few
 /// levels deeper, and `serde_json` reads at most 128.
@@ -77,70 +77,97 @@ pub(crate) fn too_deep() -> ApiError {
 /// Reads one JSON document.
 ///
 /// # Errors
-/// The position and reason if the text is not JSON, or the key that appears twice.
-pub(crate) fn parse(text: &str) -> Result<Value, serde_json::Error> {
-    serde_json::from_str::<Unambiguous>(text).map(|Unambiguous(value)| value)
+/// The position and reason if the text is not JSON.
+pub(crate) fn parse(text: &str) -> Result<Parsed, serde_json::Error> {
+    serde_json::from_str(text)
 }
 
-/// A value whose maps have no key twice. Choosing one of two values would be a guess.
-struct Unambiguous(Value);
+/// A value that may be ambiguous. Choosing one of two values for a key would be a guess.
+#[derive(Debug)]
+pub(crate) struct Parsed {
+    pub(crate) value: Value,
+    /// The path of the first key that a map has twice, such as `.spec.ports[0].name`.
+    pub(crate) repeated: Option<String>,
+}
 
-impl<'de> Deserialize<'de> for Unambiguous {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(UnambiguousVisitor)
+impl Parsed {
+    pub(crate) fn plain(value: impl Into<Value>) -> Self {
+        Self {
+            value: value.into(),
+            repeated: None,
+        }
+    }
+
+    /// The error for the repeated key, if there is one.
+    pub(crate) fn duplicate(&self) -> Option<Cause> {
+        let path = self.repeated.as_ref()?;
+        let path = path.strip_prefix('.').unwrap_or(path);
+        Some(Cause::new(path, format!("duplicate field \"{path}\"")))
     }
 }
 
-struct UnambiguousVisitor;
+impl<'de> Deserialize<'de> for Parsed {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(ParsedVisitor)
+    }
+}
 
-impl<'de> Visitor<'de> for UnambiguousVisitor {
-    type Value = Unambiguous;
+struct ParsedVisitor;
+
+impl<'de> Visitor<'de> for ParsedVisitor {
+    type Value = Parsed;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a value")
     }
 
-    fn visit_unit<E>(self) -> Result<Unambiguous, E> {
-        Ok(Unambiguous(Value::Null))
+    fn visit_unit<E>(self) -> Result<Parsed, E> {
+        Ok(Parsed::plain(Value::Null))
     }
 
-    fn visit_bool<E>(self, value: bool) -> Result<Unambiguous, E> {
-        Ok(Unambiguous(value.into()))
+    fn visit_bool<E>(self, value: bool) -> Result<Parsed, E> {
+        Ok(Parsed::plain(value))
     }
 
-    fn visit_i64<E>(self, value: i64) -> Result<Unambiguous, E> {
-        Ok(Unambiguous(value.into()))
+    fn visit_i64<E>(self, value: i64) -> Result<Parsed, E> {
+        Ok(Parsed::plain(value))
     }
 
-    fn visit_u64<E>(self, value: u64) -> Result<Unambiguous, E> {
-        Ok(Unambiguous(value.into()))
+    fn visit_u64<E>(self, value: u64) -> Result<Parsed, E> {
+        Ok(Parsed::plain(value))
     }
 
-    fn visit_f64<E>(self, value: f64) -> Result<Unambiguous, E> {
-        Ok(Unambiguous(value.into()))
+    fn visit_f64<E>(self, value: f64) -> Result<Parsed, E> {
+        Ok(Parsed::plain(value))
     }
 
-    fn visit_str<E>(self, value: &str) -> Result<Unambiguous, E> {
-        Ok(Unambiguous(value.into()))
+    fn visit_str<E>(self, value: &str) -> Result<Parsed, E> {
+        Ok(Parsed::plain(value))
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Unambiguous, A::Error> {
-        let mut list = Vec::new();
-        while let Some(Unambiguous(item)) = items.next_element()? {
-            list.push(item);
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Parsed, A::Error> {
+        let (mut list, mut repeated) = (Vec::new(), None);
+        while let Some(item) = items.next_element::<Parsed>()? {
+            repeated = repeated.or_else(|| Some(format!("[{}]{}", list.len(), item.repeated?)));
+            list.push(item.value);
         }
-        Ok(Unambiguous(list.into()))
+        Ok(Parsed {
+            value: list.into(),
+            repeated,
+        })
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Unambiguous, A::Error> {
-        let mut map = Map::new();
-        while let Some((key, Unambiguous(value))) = entries.next_entry::<String, _>()? {
-            if map.contains_key(&key) {
-                return Err(Error::custom(format!("duplicate field \"{key}\"")));
-            }
-            map.insert(key, value);
+    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Parsed, A::Error> {
+        let (mut map, mut repeated) = (Map::new(), None);
+        while let Some((key, inner)) = entries.next_entry::<String, Parsed>()? {
+            let below = map.contains_key(&key).then(String::new).or(inner.repeated);
+            repeated = repeated.or_else(|| Some(format!(".{key}{}", below?)));
+            map.insert(key, inner.value);
         }
-        Ok(Unambiguous(map.into()))
+        Ok(Parsed {
+            value: map.into(),
+            repeated,
+        })
     }
 }
 
@@ -155,18 +182,19 @@ mod tests {
         let text =
             r#"{"a": [1, -2, 1.5, 18446744073709551615, true, null, "\u00e9"], "b": {"a": {}}}"#;
         assert_eq!(
-            parse(text).unwrap(),
+            parse(text).unwrap().value,
             serde_json::from_str::<Value>(text).unwrap()
         );
-        assert_eq!(parse("[]").unwrap(), json!([]));
+        assert_eq!(parse("[]").unwrap().value, json!([]));
     }
 
     #[test]
     fn a_key_that_is_there_twice_is_named_with_its_place() {
-        let error = parse("{\"a\": {\"b\": 1,\n\"b\": 2}}")
-            .unwrap_err()
-            .to_string();
-        assert!(error.contains("duplicate field \"b\" at line 2"), "{error}");
+        let parsed = parse(r#"{"a": [0, {"b": 1, "b": 2}], "c": 1, "c": 2}"#).unwrap();
+        assert_eq!(
+            parsed.duplicate().unwrap().message,
+            "duplicate field \"a[1].b\""
+        );
     }
 
     #[test]

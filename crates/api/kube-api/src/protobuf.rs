@@ -8,6 +8,7 @@ use base64::Engine as _;
 use serde_json::{Map, Value, json};
 
 use crate::error::ApiError;
+use crate::json::{DEPTH_MAX, too_deep};
 use crate::types::{self, Field, Item, STRUCTS_MAX, Shape, Type};
 
 /// The media type of these bodies.
@@ -20,6 +21,7 @@ const MAGIC: &[u8] = b"k8s\0";
 enum Encoded<'a> {
     Number(u64),
     Bytes(&'a [u8]),
+    Float(f64),
     /// A number of a type that no known field has.
     Fixed,
 }
@@ -48,7 +50,7 @@ fn next<'a>(bytes: &mut &'a [u8]) -> Option<(u32, Encoded<'a>)> {
     let key = varint(bytes)?;
     let value = match key & 7 {
         0 => Encoded::Number(varint(bytes)?),
-        1 => take(bytes, 8).map(|_| Encoded::Fixed)?,
+        1 => Encoded::Float(f64::from_le_bytes(take(bytes, 8)?.try_into().ok()?)),
         2 => {
             let length = usize::try_from(varint(bytes)?).ok()?;
             Encoded::Bytes(take(bytes, length)?)
@@ -95,6 +97,7 @@ fn scalar(item: Item, value: Encoded<'_>) -> Option<Value> {
         (Item::String, _) => text(Some(value))?.into(),
         (Item::Bool, _) => (integer(Some(value))? != 0).into(),
         (Item::Int32 | Item::Int64, _) => integer(Some(value))?.into(),
+        (Item::Float, Encoded::Float(number)) => serde_json::Number::from_f64(number)?.into(),
         (Item::Bytes, Encoded::Bytes(bytes)) => {
             let engine = base64::engine::general_purpose::STANDARD;
             engine.encode(bytes).into()
@@ -116,7 +119,8 @@ fn scalar(item: Item, value: Encoded<'_>) -> Option<Value> {
             }
         }
         (Item::Json, Encoded::Bytes(bytes)) => {
-            crate::json::parse(text(first_fields::<1>(bytes)?[0])?).ok()?
+            let parsed = crate::json::parse(text(first_fields::<1>(bytes)?[0])?).ok()?;
+            parsed.repeated.is_none().then_some(parsed.value)?
         }
         _ => return None,
     })
@@ -129,6 +133,8 @@ fn damaged() -> ApiError {
 struct Reader {
     /// How many structs the object had so far.
     structs: usize,
+    /// How many structs contain the current value. A schema can contain schemas without an end.
+    depth: usize,
 }
 
 impl Reader {
@@ -150,12 +156,17 @@ impl Reader {
                 (Some(field), _) => self.field(field, value, object)?,
                 // Go sends most fields even if they are not set, also those of other versions.
                 (None, Encoded::Number(0) | Encoded::Bytes([])) => {}
-                (None, _) => {
+                // The schemas in a definition are stored as they are.
+                (None, _) if found.name.starts_with("apiextensions.") => {
                     return Err(ApiError::bad_request(format!(
                         "strict decoding error: unknown field number {number} of {}; remove the \
-                         field that a newer Kubernetes has added, or send JSON to see its name",
+                         field that a newer Kubernetes has added, or send JSON",
                         found.name
                     )));
+                }
+                // It is then dropped or refused like an unknown field of JSON.
+                (None, _) => {
+                    object.insert(format!("<protobuf field {number}>"), true.into());
                 }
             }
         }
@@ -174,7 +185,10 @@ impl Reader {
         match (field.shape, value) {
             (Shape::Plain | Shape::Pointer, _) => {
                 let value = self.item(field.item, value)?;
-                let is_unset = field.shape == Shape::Plain && field.item.is_omitted(&value);
+                // A definition has no normal form that would restore `storage: false`.
+                let is_stated = field.item == Item::Bool && field.is_always();
+                let is_unset =
+                    field.shape == Shape::Plain && field.item.is_omitted(&value) && !is_stated;
                 if !is_unset && !value.is_null() {
                     object.insert(field.name.to_owned(), value);
                 }
@@ -202,8 +216,18 @@ impl Reader {
         let (Item::Struct(name), Encoded::Bytes(bytes)) = (item, value) else {
             return scalar(item, value).ok_or_else(damaged);
         };
-        let mut object = Map::new();
-        self.message(types::named(name), bytes, &mut object)?;
+        let (found, mut object) = (types::named(name), Map::new());
+        self.depth += 1;
+        if self.depth > DEPTH_MAX {
+            return Err(too_deep());
+        }
+        self.message(found, bytes, &mut object)?;
+        self.depth -= 1;
+        if let Some(first) = found.fields.first().filter(|_| found.is_either()) {
+            let mut fields = found.fields.iter().rev();
+            let set = fields.find_map(|field| object.remove(field.name));
+            return Ok(set.unwrap_or_else(|| types::zero(first.item)));
+        }
         Ok(Value::Object(object))
     }
 }
@@ -222,8 +246,7 @@ fn envelope(bytes: &[u8]) -> Option<(&str, &str, &[u8])> {
 /// Reads a body. An empty one becomes null.
 ///
 /// # Errors
-/// 415 when it has a kind that is only read as JSON, 400 when it is damaged or sets an unknown
-/// field.
+/// 415 when it has a kind that is only read as JSON, 400 when it is damaged.
 pub(crate) fn read(bytes: &[u8]) -> Result<Value, ApiError> {
     if bytes.is_empty() {
         return Ok(Value::Null);
@@ -242,7 +265,11 @@ pub(crate) fn read(bytes: &[u8]) -> Result<Value, ApiError> {
         ))
     })?;
     let mut object = Map::new();
-    Reader { structs: 0 }.message(found, raw, &mut object)?;
+    Reader {
+        structs: 0,
+        depth: 0,
+    }
+    .message(found, raw, &mut object)?;
     // Go always sends a status, also for a kind whose schema here has none.
     object.retain(|name, value| name != "status" || !is_hollow(value));
     object.insert("apiVersion".to_owned(), api_version.into());
@@ -250,10 +277,10 @@ pub(crate) fn read(bytes: &[u8]) -> Result<Value, ApiError> {
     Ok(Value::Object(object))
 }
 
-/// Whether a value consists of empty maps only.
+/// Whether a value consists only of empty maps and `false`.
 fn is_hollow(value: &Value) -> bool {
     let map = value.as_object();
-    map.is_some_and(|map| map.values().all(is_hollow))
+    value == false || map.is_some_and(|map| map.values().all(is_hollow))
 }
 
 #[cfg(test)]
@@ -262,9 +289,60 @@ mod tests {
 
     /// A field of text or of a message.
     fn field(number: u8, content: &[u8]) -> Vec<u8> {
-        let mut bytes = vec![number << 3 | 2, u8::try_from(content.len()).unwrap()];
-        bytes.extend(content);
-        bytes
+        [key(number, 2), encoded(content.len()), content.to_vec()].concat()
+    }
+
+    fn key(number: u8, form: usize) -> Vec<u8> {
+        encoded(usize::from(number) << 3 | form)
+    }
+
+    fn encoded(number: usize) -> Vec<u8> {
+        let low = u8::try_from(number & 0x7f).unwrap();
+        match number >> 7 {
+            0 => vec![low],
+            high => [vec![low | 0x80], encoded(high)].concat(),
+        }
+    }
+
+    /// A definition with one version that has this schema.
+    fn definition(schema: &[u8]) -> Result<Value, ApiError> {
+        let version = [key(3, 0), vec![0], field(4, &field(1, schema))].concat();
+        let object = field(2, &field(7, &version));
+        read(&body(
+            "apiextensions.k8s.io/v1",
+            "CustomResourceDefinition",
+            &object,
+        ))
+    }
+
+    #[test]
+    fn the_schema_of_a_definition_gets_the_form_that_it_has_in_json() {
+        let property =
+            |name: &[u8], schema: &[u8]| field(29, &[field(1, name), field(2, schema)].concat());
+        let text = field(5, b"string");
+        let size = [
+            field(8, &field(1, b"2")),
+            key(9, 1),
+            2.5_f64.to_le_bytes().to_vec(),
+        ];
+        let schema = [
+            property(b"size", &size.concat()),
+            property(b"list", &field(24, &field(1, &text))),
+            property(
+                b"map",
+                &field(30, &[key(1, 0), vec![1], field(2, &text)].concat()),
+            ),
+            property(b"closed", &field(30, &[key(1, 0), vec![0]].concat())),
+        ];
+        let wanted = json!({"storage": false, "schema": {"openAPIV3Schema": {"properties": {
+            "size": {"default": 2, "maximum": 2.5}, "list": {"items": {"type": "string"}},
+            "map": {"additionalProperties": {"type": "string"}},
+            "closed": {"additionalProperties": false}}}}});
+        let found = definition(&schema.concat()).unwrap();
+        assert_eq!(found["spec"]["versions"][0], wanted);
+        assert_eq!(definition(&field(99, b"x")).unwrap_err().code, 400);
+        let deep = (0..5000).fold(Vec::new(), |inner, _| field(28, &inner));
+        assert_eq!(definition(&deep).unwrap_err().message, too_deep().message);
     }
 
     fn body(api_version: &str, kind: &str, object: &[u8]) -> Vec<u8> {
@@ -293,6 +371,14 @@ mod tests {
         assert_eq!(read_options["gracePeriodSeconds"], 0);
         assert_eq!(read_options["orphanDependents"], false);
         assert_eq!(read(b"").unwrap(), Value::Null);
+
+        let status = field(3, &[1 << 3, 0]);
+        let review = body(
+            "authorization.k8s.io/v1",
+            "SelfSubjectAccessReview",
+            &status,
+        );
+        assert_eq!(read(&review).unwrap().get("status"), None);
     }
 
     #[test]
@@ -306,13 +392,12 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_field_is_refused_if_it_is_set() {
+    fn an_unknown_field_is_named_by_its_number_if_it_is_set() {
         let with = |content: &[u8]| read(&body("v1", "Namespace", &field(2, &field(9, content))));
-        assert!(with(b"").is_ok());
-        let error = with(b"x").unwrap_err().message;
-        assert!(
-            error.contains("number 9 of core.v1.NamespaceSpec"),
-            "{error}"
+        assert_eq!(with(b"").unwrap()["spec"], json!({}));
+        assert_eq!(
+            with(b"x").unwrap()["spec"],
+            json!({"<protobuf field 9>": true})
         );
     }
 

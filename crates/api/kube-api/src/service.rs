@@ -23,8 +23,8 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header
 use serde_json::{Value, json};
 
 use self::asked::Hide;
-use self::body::{delete_options, media_type, parse_body, parse_patch};
-use self::form::{Form, ListText, accepts_json};
+use self::body::{delete_options, media_type, parse_body, parse_object, parse_patch};
+use self::form::{Form, ListText, accepts_json, accepts_whole, wants_aggregated};
 use self::query::Query;
 use crate::discovery;
 use crate::error::{ApiError, Cause, escaped};
@@ -145,7 +145,8 @@ pub struct Service {
     pub admission: Arc<dyn Admission>,
     /// The answer to `/version`.
     pub version: Value,
-    /// What happens to unknown fields if the client does not say.
+    /// What happens to unknown fields if the client does not say. The kinds of Kubernetes and
+    /// those of [`Registry::define`] do not follow this: they drop them with a warning.
     pub field_validation: FieldValidation,
     /// Limits the objects that wait to be sent.
     pub waiting: Waiting,
@@ -239,6 +240,14 @@ impl Service {
         if parts.method == Method::GET && segments == ["openapi", "v2"] {
             return Ok(openapi_v2::answer(&self.registry, &parts.headers));
         }
+        if let (&Method::GET, [root @ ("api" | "apis")]) = (&parts.method, &segments[..])
+            && wants_aggregated(&parts.headers)
+        {
+            let mut response = respond(200, &discovery::aggregated(&self.registry, *root == "api"));
+            let media = HeaderValue::from_static(discovery::AGGREGATED);
+            response.headers_mut().insert(header::CONTENT_TYPE, media);
+            return Ok(response);
+        }
         if parts.method == Method::GET
             && let Some(document) = self.document(&segments)
         {
@@ -310,13 +319,20 @@ impl Service {
             let message = format!("{} can only be created: they are questions", kind.plural);
             return Err(ApiError::method_not_allowed(message));
         }
+        if !accepts_whole(&parts.headers) {
+            let message = format!(
+                "{} are not stored, so they have no table and no metadata: accept application/json",
+                kind.plural
+            );
+            return Err(ApiError::new(406, "NotAcceptable", message));
+        }
         query.check_options("CreateOptions", false)?;
         let question = parse_body(&parts.headers, body).await?;
         let (mut question, warnings) = write::question(self, target, query, question)?;
         let rights = parts.extensions.get::<Arc<dyn Rights>>();
         let rights = rights.map_or(&review::Anonymous as &dyn Rights, AsRef::as_ref);
         question["status"] = review::answer(self, kind, review, &question, rights)?;
-        let response = self.one(201, &parts.headers, target, query, &question);
+        let response = self.one(201, &HeaderMap::new(), target, query, &question);
         Ok(with_warnings(response, &warnings))
     }
 
@@ -413,7 +429,7 @@ impl Service {
                     )));
                 }
                 query.check_options("CreateOptions", false)?;
-                let object = parse_body(headers, body).await?;
+                let object = parse_object(&kind, headers, body).await?;
                 let writer = writer(headers, &target, &query, "");
                 let (object, mut warnings) =
                     write::create(self, &target, &query, object, &writer).await?;
@@ -424,7 +440,7 @@ impl Service {
             }
             (&Method::PUT, Some(_)) => {
                 query.check_options("UpdateOptions", false)?;
-                let object = parse_body(headers, body).await?;
+                let object = parse_object(&kind, headers, body).await?;
                 let writer = writer(headers, &target, &query, "");
                 let change = Change::Replace(object);
                 self.change(headers, &target, &query, change, &writer).await

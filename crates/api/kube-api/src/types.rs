@@ -10,6 +10,7 @@
 //! | --- | --- |
 //! | `kind=` | the type is a kind with this `apiVersion` |
 //! | `atomic` | the value has one owner |
+//! | `either` | JSON has only the value of the last field that is set |
 //! | `always` | JSON has the field even if it is zero |
 //! | `set`, `keys=` | an apply merges the list by value, or by these keys |
 //! | `patch=`, `by=` | the strategy and the key of strategic merge patches |
@@ -26,7 +27,10 @@ use serde_json::Value;
 
 pub use self::normal::normalize;
 pub(crate) use self::normal::zero;
+pub use self::quantity::millis;
 
+/// The minor version of Kubernetes that the table is from.
+pub const MINOR: &str = "38";
 /// The text of the table.
 pub(crate) const TABLE: &str = include_str!("types/kubernetes.txt");
 /// The most structs in one object. An empty one has two bytes in a request, and a thousand times
@@ -57,6 +61,7 @@ pub(crate) enum Item {
     Bool,
     Int32,
     Int64,
+    Float,
     Bytes,
     Time,
     MicroTime,
@@ -73,6 +78,7 @@ impl Item {
             "bool" => Self::Bool,
             "int32" => Self::Int32,
             "int64" => Self::Int64,
+            "float" => Self::Float,
             "bytes" => Self::Bytes,
             "time" => Self::Time,
             "microtime" => Self::MicroTime,
@@ -136,6 +142,11 @@ impl Field {
         })
     }
 
+    /// Whether JSON has the field even if it is zero.
+    pub(crate) fn is_always(&self) -> bool {
+        self.flags.has("always")
+    }
+
     /// The type whose fields stand in the place of this one.
     pub(crate) fn inline(&self) -> Option<&'static Type> {
         match self.item {
@@ -157,6 +168,24 @@ impl Type {
     /// The `apiVersion` and `kind`, if the type is a kind.
     fn kind(&self) -> Option<(&'static str, &'static str)> {
         Some((self.flags.get("kind")?, self.name.rsplit('.').next()?))
+    }
+
+    /// Whether JSON has the value of one field in the place of the whole struct.
+    pub(crate) fn is_either(&self) -> bool {
+        self.flags.has("either")
+    }
+
+    /// Whether the type has a field with a path such as `spec.rules[0].host`.
+    pub(crate) fn has_field(&'static self, path: &str) -> bool {
+        let (step, rest) = path.split_once('.').unwrap_or((path, ""));
+        let name = step.split('[').next().unwrap_or_default();
+        let mut fields = self.json_fields().into_iter();
+        fields
+            .find(|field| field.name == name)
+            .is_some_and(|field| {
+                rest.is_empty()
+                    || matches!(field.item, Item::Struct(inner) if named(inner).has_field(rest))
+            })
     }
 
     /// The fields as JSON has them.
@@ -237,6 +266,8 @@ mod tests {
                 }
             }
         }
+        let head = TABLE.lines().next().unwrap();
+        assert!(head.contains(&format!(" v0.{MINOR}.")), "{head}");
         assert!(schema("apps/v1", "Deployment").is_some());
         assert!(schema("apps/v2", "Deployment").is_none());
     }

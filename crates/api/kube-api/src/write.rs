@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value, json};
 
+pub(crate) use self::checks::ambiguous;
 use self::checks::{
     check_fields, check_type, check_types, drop_nulls, fill_defaults, malformed_patch,
     name_in_place, patched_type, validate,
@@ -79,6 +80,8 @@ fn now() -> String {
     table::whole_seconds(jiff::Timestamp::now())
 }
 
+/// Creates an object. If its name was generated and is taken, begins again with another name:
+/// admission may have copied the name into other fields.
 pub(crate) async fn create(
     service: &Service,
     target: &Target,
@@ -88,11 +91,26 @@ pub(crate) async fn create(
 ) -> Result<(Arc<Value>, Vec<Cause>), ApiError> {
     let is_named = text(&object, "/metadata/name").is_some_and(|name| !name.is_empty());
     let prefix = text(&object, "/metadata/generateName").filter(|_| !is_named);
-    let prefix = prefix.map(ToOwned::to_owned);
-    let generate = prefix.map(|prefix| move || object_metadata::generate_name(&prefix));
-    if let Some(generate) = &generate {
-        metadata(&mut object).insert("name".to_owned(), generate().into());
+    if let Some(prefix) = prefix.map(ToOwned::to_owned) {
+        for tried in 1.. {
+            let name = object_metadata::generate_name(&prefix);
+            metadata(&mut object).insert("name".to_owned(), name.into());
+            match Box::pin(create_named(service, target, query, object.clone(), writer)).await {
+                Err(error) if error.reason == "AlreadyExists" && tried < NAMES_TRIED => {}
+                result => return result,
+            }
+        }
     }
+    create_named(service, target, query, object, writer).await
+}
+
+async fn create_named(
+    service: &Service,
+    target: &Target,
+    query: &Query,
+    mut object: Value,
+    writer: &Writer,
+) -> Result<(Arc<Value>, Vec<Cause>), ApiError> {
     check_type(&target.kind, &object)?;
     drop_nulls(target.kind.schema.as_ref(), &mut object);
     let (mut object, warnings) = prepare_new(service, target, query, object).await?;
@@ -115,7 +133,7 @@ pub(crate) async fn create(
             Err(error) => Err(error),
         };
     }
-    let stored = store_new(service, &target.kind, object, generate).await?;
+    let stored = service.store.create(&target.kind, object).await?;
     Ok((stored, warnings))
 }
 
@@ -134,26 +152,6 @@ pub(crate) fn question(
     check_types(target, &object)?;
     check_depth(&object)?;
     Ok((object, warnings))
-}
-
-/// Stores a new object. If its name was generated and is taken, tries other names.
-pub(crate) async fn store_new(
-    service: &Service,
-    kind: &Kind,
-    mut object: Value,
-    generate: Option<impl Fn() -> String>,
-) -> Result<Arc<Value>, ApiError> {
-    if let Some(generate) = generate {
-        for _ in 1..NAMES_TRIED {
-            match service.store.create(kind, object.clone()).await {
-                Err(error) if error.reason == "AlreadyExists" => {
-                    metadata(&mut object).insert("name".to_owned(), generate().into());
-                }
-                result => return result,
-            }
-        }
-    }
-    service.store.create(kind, object).await
 }
 
 async fn prepare_new(

@@ -10,8 +10,9 @@ use tokio_stream::StreamExt as _;
 
 use super::query::{Query, not_supported, refuse_options};
 use crate::error::ApiError;
-use crate::json::check_paths;
-use crate::protobuf;
+use crate::json::{Parsed, check_paths};
+use crate::kinds::Kind;
+use crate::{protobuf, write};
 
 /// The largest size of a body (3 MiB, as in Kubernetes).
 pub const BODY_BYTES_MAX: usize = 3 * 1024 * 1024;
@@ -107,12 +108,40 @@ pub async fn delete_options_of(request: http::Request<Body>) -> Result<Value, Ap
 /// # Errors
 /// When it is too large, or is not JSON, YAML or Kubernetes' protobuf.
 pub async fn parse_body(headers: &HeaderMap, body: Body) -> Result<Value, ApiError> {
-    let value = match media_type(headers) == protobuf::MEDIA {
-        true => without_overlong_lists(protobuf::read(&read_bytes(body).await?)?)?,
-        false => parse(&read_body(headers, body).await?)?,
+    unambiguous(read_parsed(headers, body).await?)
+}
+
+/// Like [`parse_body`], for an object of a kind. The error for a repeated key also names the
+/// unknown fields, so that the client can fix all of them at once.
+pub(super) async fn parse_object(
+    kind: &Kind,
+    headers: &HeaderMap,
+    body: Body,
+) -> Result<Value, ApiError> {
+    let parsed = read_parsed(headers, body).await?;
+    match parsed.duplicate() {
+        Some(duplicate) => Err(write::ambiguous(kind, parsed.value, duplicate)),
+        None => Ok(parsed.value),
+    }
+}
+
+async fn read_parsed(headers: &HeaderMap, body: Body) -> Result<Parsed, ApiError> {
+    let parsed = match media_type(headers) == protobuf::MEDIA {
+        true => checked(Parsed::plain(protobuf::read(&read_bytes(body).await?)?))?,
+        false => parse_text(&read_body(headers, body).await?)?,
     };
-    check_paths(&value)?;
-    Ok(value)
+    check_paths(&parsed.value)?;
+    Ok(parsed)
+}
+
+fn unambiguous(parsed: Parsed) -> Result<Value, ApiError> {
+    match parsed.duplicate() {
+        Some(cause) => Err(ApiError::bad_request(format!(
+            "strict decoding error: {}",
+            cause.message
+        ))),
+        None => Ok(parsed.value),
+    }
 }
 
 /// Reads a patch of JSON or YAML, which must not be empty.
@@ -180,25 +209,31 @@ pub async fn read_counted(
 /// # Errors
 /// 400 with the position of the error, 422 for metadata with thousands of entries.
 pub fn parse(bytes: &[u8]) -> Result<Value, ApiError> {
+    unambiguous(parse_text(bytes)?)
+}
+
+fn parse_text(bytes: &[u8]) -> Result<Parsed, ApiError> {
     let text = std::str::from_utf8(bytes)
         .map_err(|error| ApiError::bad_request(format!("the body is not UTF-8: {error}")))?;
     if text.trim().is_empty() {
-        return Ok(Value::Null);
+        return Ok(Parsed::plain(Value::Null));
     }
-    let value = if text.trim_start().starts_with(['{', '[']) {
+    let parsed = if text.trim_start().starts_with(['{', '[']) {
         crate::json::parse(text)
             .map_err(|error| ApiError::bad_request(format!("the body is not JSON: {error}")))
     } else {
-        yaml(|options| serde_saphyr::from_str_with_options(text, options))
+        yaml(|options| serde_saphyr::from_str_with_options::<Value>(text, options))
+            .map(Parsed::plain)
     };
-    let mut value = without_overlong_lists(value?)?;
-    whole_numbers(&mut value);
-    Ok(value)
+    checked(parsed?)
 }
 
-fn without_overlong_lists(value: Value) -> Result<Value, ApiError> {
-    let Some(cause) = crate::schema::overlong_list(&value) else {
-        return Ok(value);
+/// Refuses overlong lists, and gives numbers their stored form.
+fn checked(mut parsed: Parsed) -> Result<Parsed, ApiError> {
+    let value = &parsed.value;
+    let Some(cause) = crate::schema::overlong_list(value) else {
+        whole_numbers(&mut parsed.value);
+        return Ok(parsed);
     };
     let text = |pointer| value.pointer(pointer).and_then(Value::as_str);
     let (kind, name) = (text("/kind"), text("/metadata/name"));

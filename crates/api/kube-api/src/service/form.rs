@@ -49,18 +49,38 @@ pub(super) fn accepts_json(headers: &HeaderMap) -> bool {
     accepted.peek().is_none() || accepted.any(is_json)
 }
 
+/// The value of `as` and of `v` in each JSON media type that the client accepts, best first.
+fn forms(headers: &HeaderMap) -> impl Iterator<Item = (Option<&str>, Option<&str>)> {
+    let json = accepted(headers).filter(|(media, _)| is_json(media));
+    json.map(|(_, parameters)| {
+        let (mut form, mut version) = (None, None);
+        for parameter in parameters {
+            match parameter.split_once('=') {
+                Some(("as", name)) => form = Some(name),
+                Some(("v", name)) => version = Some(name),
+                _ => {}
+            }
+        }
+        (form, version)
+    })
+}
+
+/// Whether a client that accepts JSON accepts complete objects.
+pub(super) fn accepts_whole(headers: &HeaderMap) -> bool {
+    let mut forms = forms(headers).peekable();
+    forms.peek().is_none() || forms.any(|(form, _)| form.is_none())
+}
+
+/// Whether the client prefers aggregated discovery to a list of groups.
+pub(super) fn wants_aggregated(headers: &HeaderMap) -> bool {
+    let mut preferred = forms(headers).take_while(|(form, _)| form.is_some());
+    preferred.any(|form| form == (Some("APIGroupDiscoveryList"), Some("v2")))
+}
+
 impl Form {
     pub(super) fn of(headers: &HeaderMap, query: &Query) -> Result<Self, ApiError> {
-        for (_, parameters) in accepted(headers).filter(|(media, _)| is_json(media)) {
-            let (mut form, mut version) = (None, None);
-            for parameter in parameters {
-                match parameter.split_once('=') {
-                    Some(("as", name)) => form = Some(name),
-                    Some(("v", name)) => version = Some(name),
-                    _ => {}
-                }
-            }
-            match (form, version) {
+        for form in forms(headers) {
+            match form {
                 (None, _) => return Ok(Self::Whole),
                 (Some("Table"), Some("v1")) => return include(query).map(Self::Table),
                 (Some("PartialObjectMetadata" | "PartialObjectMetadataList"), Some("v1")) => {

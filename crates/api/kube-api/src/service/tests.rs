@@ -7,7 +7,6 @@ use tokio_stream::StreamExt as _;
 
 use super::*;
 use crate::store::{Event, EventKind, LazyObject, MemoryStore};
-use crate::write::store_new;
 
 /// How long a test waits at most: much longer than a watch needs to send something.
 const LIMIT: std::time::Duration = std::time::Duration::from_secs(20);
@@ -494,27 +493,192 @@ async fn of_long_lists_only_so_many_wait_to_be_read() {
     assert_eq!(ask(&service, Method::GET, "", None).await.status(), 200);
 }
 
-#[tokio::test]
-async fn another_name_is_generated_when_there_is_one_of_that_name() {
-    let (service, store) = service();
-    let object =
-        json!({"apiVersion": "example.org/v1", "kind": "Widget", "metadata": {"name": "a"}});
-    ask(&service, Method::POST, "", Some(object.clone())).await;
-    let kind = &service.registry.all()[0];
-    for (free_after, is_stored) in [(1, true), (7, true), (8, false)] {
-        let tried = AtomicUsize::new(0);
-        let generate = || {
-            let is_free = tried.fetch_add(1, Ordering::Relaxed) + 1 == free_after;
-            if is_free {
-                format!("free-{free_after}")
-            } else {
-                "a".to_owned()
-            }
-        };
-        let stored = store_new(&service, kind, object.clone(), Some(generate)).await;
-        assert_eq!(stored.is_ok(), is_stored, "after {free_after}");
+/// An admission that copies the name into the spec, and takes the first names for other objects.
+struct Rival(Arc<MemoryStore>, usize);
+
+#[async_trait]
+impl Admission for Rival {
+    async fn admit(
+        &self,
+        kind: &Kind,
+        _old: Option<&Value>,
+        object: &mut Value,
+        _subresource: &str,
+        _dry_run: bool,
+    ) -> Result<(), ApiError> {
+        object["spec"] = json!({"name": object["metadata"]["name"]});
+        if self.0.all().len() < self.1 {
+            self.0.create(kind, object.clone()).await?;
+        }
+        Ok(())
     }
-    assert_eq!(store.all().len(), 3);
+}
+
+#[tokio::test]
+async fn an_object_is_admitted_again_with_another_name_if_its_generated_one_is_taken() {
+    let object = json!({"apiVersion": "example.org/v1", "kind": "Widget",
+        "metadata": {"generateName": "a-"}});
+    for (taken, code) in [(1, 201), (7, 201), (8, 409)] {
+        let (service, store) = service();
+        let service = Arc::new(Service {
+            admission: Arc::new(Rival(Arc::clone(&store), taken)),
+            ..Arc::into_inner(service).unwrap()
+        });
+        let answer = ask(&service, Method::POST, "", Some(object.clone())).await;
+        assert_eq!(answer.status(), code, "after {taken}");
+        for (_, stored) in store.all() {
+            assert_eq!(stored["spec"]["name"], stored["metadata"]["name"]);
+        }
+    }
+}
+
+/// A service with strict widgets, gears from a definition, Jobs, reviews, and quotas that have
+/// fewer fields than those of Kubernetes.
+fn mixed() -> Arc<Service> {
+    let spec = json!({"type": "object", "properties": {"hard": {"type": "object"}}});
+    let schema = json!({"type": "object", "properties": {"spec": spec}});
+    let (service, _) = service_with(Some(schema.clone()));
+    let kind = |group: &str, name: &str, schema| Kind {
+        group: group.to_owned(),
+        kind: name.to_owned(),
+        plural: format!("{}s", name.to_lowercase()),
+        status: true,
+        ..Kind::widget(schema)
+    };
+    let registry = &service.registry;
+    registry.insert(kind(
+        "batch",
+        "Job",
+        crate::types::schema("batch/v1", "Job"),
+    ));
+    registry.insert(kind("", "ResourceQuota", Some(schema.clone())));
+    let gear = kind("example.org", "Gear", Some(schema));
+    registry.define(("example.org", "gears"), vec![gear], None);
+    for review in review::kinds() {
+        registry.insert(review);
+    }
+    service
+}
+
+/// Returns the status code, the headers and the body of the answer.
+async fn send(
+    service: &Arc<Service>,
+    request: http::request::Builder,
+    body: &str,
+) -> (u16, HeaderMap, Value) {
+    let request = request.body(Body::from(body.to_owned())).unwrap();
+    let (head, body) = service.handle(request).await.into_parts();
+    let body = axum::body::to_bytes(body, 1 << 20).await.unwrap();
+    (
+        head.status.as_u16(),
+        head.headers,
+        serde_json::from_slice(&body).unwrap(),
+    )
+}
+
+#[tokio::test]
+async fn only_a_field_that_a_cluster_would_drop_is_dropped_unless_the_client_is_strict() {
+    let service = mixed();
+    for (version, kind, field, query, code) in [
+        ("batch/v1", "Job", "colour", "", 201),
+        ("batch/v1", "Job", "colour", "fieldValidation=Strict", 400),
+        ("example.org/v1", "Gear", "colour", "", 201),
+        ("example.org/v1", "Widget", "colour", "", 400),
+        ("v1", "ResourceQuota", "colour", "", 201),
+        ("v1", "ResourceQuota", "scopes", "", 400),
+    ] {
+        let root = if version == "v1" { "api" } else { "apis" };
+        let path = format!(
+            "/{root}/{version}/namespaces/a/{}s?{query}",
+            kind.to_lowercase()
+        );
+        let object = json!({"apiVersion": version, "kind": kind,
+            "metadata": {"generateName": "a"}, "spec": {field: ["red"]}});
+        let (found, headers, body) = send(&service, Request::post(path), &object.to_string()).await;
+        assert_eq!(found, code, "{kind} {field} {query}");
+        if code == 201 {
+            assert_eq!(
+                headers[header::WARNING],
+                r#"299 - "unknown field \"spec.colour\"""#
+            );
+            assert_eq!(body["spec"].get(field), None);
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_fields_of_the_newest_kubernetes_are_kept() {
+    let pod = json!({"hostnameOverride": "a", "containers": [{"name": "a", "resources": {},
+        "restartPolicyRules": [{"action": "Restart"}]}]});
+    let job = json!({"metadata": {"name": "a"}, "spec": {"template": {"spec": pod}}});
+    let request = Request::post("/apis/batch/v1/namespaces/a/jobs");
+    let (_, _, body) = send(&mixed(), request, &job.to_string()).await;
+    assert_eq!(body["spec"]["template"]["spec"], pod);
+}
+
+#[tokio::test]
+async fn a_duplicate_field_is_named_after_the_unknown_ones() {
+    let job =
+        r#"{"metadata": {"name": "a"}, "spec": {"colour": 1, "suspend": true, "suspend": false}}"#;
+    let request = Request::post("/apis/batch/v1/namespaces/a/jobs");
+    let (code, _, body) = send(&mixed(), request, job).await;
+    assert_eq!(code, 400);
+    let wanted = r#"error: unknown field "spec.colour", duplicate field "spec.suspend""#;
+    assert!(
+        body["message"].as_str().unwrap().ends_with(wanted),
+        "{body}"
+    );
+}
+
+#[tokio::test]
+async fn a_review_has_no_table() {
+    let table = "application/json;as=Table;v=v1;g=meta.k8s.io";
+    for (accept, code, kind) in [
+        (table.to_owned(), 406, "Status"),
+        (
+            format!("{table},application/json"),
+            201,
+            "SelfSubjectReview",
+        ),
+    ] {
+        let request = Request::post("/apis/authentication.k8s.io/v1/selfsubjectreviews");
+        let review = r#"{"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"}"#;
+        let (found, _, body) = send(&mixed(), request.header(header::ACCEPT, accept), review).await;
+        assert_eq!((found, &body["kind"]), (code, &json!(kind)));
+    }
+}
+
+#[tokio::test]
+async fn a_client_that_asks_for_it_gets_all_kinds_in_one_document() {
+    let service = mixed();
+    let get = async |path: &str, accept: &str| {
+        send(
+            &service,
+            Request::get(path).header(header::ACCEPT, accept),
+            "",
+        )
+        .await
+    };
+    let accept = format!("{},application/json", discovery::AGGREGATED);
+    let (_, headers, all) = get("/apis", &accept).await;
+    assert_eq!(headers[header::CONTENT_TYPE], discovery::AGGREGATED);
+    let mut groups = all["items"].as_array().unwrap().iter();
+    let group = groups.find(|group| group["metadata"]["name"] == "example.org");
+    let gear = &group.unwrap()["versions"][0]["resources"][1];
+    let kind = json!({"group": "example.org", "version": "v1", "kind": "Gear"});
+    assert_eq!([&gear["resource"], &gear["scope"]], ["gears", "Namespaced"]);
+    let status =
+        json!({"subresource": "status", "responseKind": kind, "verbs": ["get", "patch", "update"]});
+    assert_eq!(gear["subresources"], json!([status]));
+    let (_, _, core) = get("/api", &accept).await;
+    assert_eq!(
+        core["items"][0]["versions"][0]["resources"][0]["resource"],
+        "resourcequotas"
+    );
+    assert_eq!(
+        get("/apis", "application/json").await.2["kind"],
+        "APIGroupList"
+    );
 }
 
 #[tokio::test]

@@ -91,7 +91,7 @@ impl Walk {
         Ok(match (field.shape, value) {
             (Shape::Plain, value) => {
                 self.item(field.item, value)?;
-                !value.is_null() && (field.flags.has("always") || !field.item.is_omitted(value))
+                !value.is_null() && (field.is_always() || !field.item.is_omitted(value))
             }
             (_, Value::Null) => false,
             (Shape::Pointer, value) => self.item(field.item, value).map(|()| true)?,
@@ -130,6 +130,7 @@ impl Walk {
             Item::Bool => (value.is_boolean(), "true or false"),
             Item::Int32 => (is_int32, "an integer of 32 bits"),
             Item::Int64 => (value.is_i64(), "an integer"),
+            Item::Float => (value.is_number(), "a number"),
             Item::IntOrString => (is_int32 || value.is_string(), "an integer or a string"),
             Item::Json => return Ok(()),
             Item::Time | Item::MicroTime => {
@@ -169,7 +170,7 @@ pub(crate) fn zero(item: Item) -> Value {
     match item {
         Item::String | Item::Bytes => "".into(),
         Item::Bool => false.into(),
-        Item::Int32 | Item::Int64 | Item::IntOrString => 0.into(),
+        Item::Int32 | Item::Int64 | Item::Float | Item::IntOrString => 0.into(),
         Item::Quantity => "0".into(),
         Item::Struct(_) => json!({}),
         Item::Time | Item::MicroTime | Item::Json => Value::Null,

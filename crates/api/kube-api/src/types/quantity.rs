@@ -44,6 +44,17 @@ pub(super) fn canonical(text: &str) -> Option<String> {
     })
 }
 
+/// The amount of a quantity in thousandths. Kubernetes rounds requests and limits up to these.
+pub fn millis(text: &str) -> Option<i128> {
+    let (nanos, _) = parse(text.strip_prefix(['-', '+']).unwrap_or(text))?;
+    let millis = i128::try_from(nanos.div_ceil(NANOS / 1000)).ok()?;
+    Some(if text.starts_with('-') {
+        -millis
+    } else {
+        millis
+    })
+}
+
 /// The amount in billionths, rounded up.
 fn parse(text: &str) -> Option<(u128, Notation)> {
     let end = text.find(|c: char| !c.is_ascii_digit() && c != '.');

@@ -134,6 +134,7 @@ fn of_item(item: Item, style: Style) -> Value {
         Item::Bool => json!({"type": "boolean"}),
         Item::Int32 => json!({"type": "integer", "format": "int32"}),
         Item::Int64 => json!({"type": "integer", "format": "int64"}),
+        Item::Float => json!({"type": "number", "format": "double"}),
         Item::Bytes => json!({"type": "string", "format": "byte"}),
         Item::Time | Item::MicroTime => json!({"type": "string", "format": "date-time"}),
         Item::Json => json!({"type": "object"}),

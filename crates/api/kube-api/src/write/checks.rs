@@ -113,46 +113,70 @@ pub(super) fn check_fields(
     object: &mut Value,
     empty: Empty,
 ) -> Result<Vec<Cause>, ApiError> {
+    let unknown = prune(schema, object, empty)?;
+    if unknown.is_empty() {
+        return Ok(unknown);
+    }
+    // Only an apply keeps empty fields.
+    let is_apply = empty == Empty::Kept;
     let mode = match query.get("fieldValidation") {
-        // Only an apply keeps empty fields. Kubernetes cannot apply unknown ones to its own types.
-        _ if empty == Empty::Kept && schema.is_some_and(is_builtin) => FieldValidation::Strict,
+        // Kubernetes cannot apply unknown fields to its own types.
+        _ if is_apply && schema.is_some_and(is_builtin) => FieldValidation::Strict,
+        None if !is_apply && kubernetes_drops(service, kind, &unknown) => FieldValidation::Warn,
         None => service.field_validation,
         Some("Ignore") => FieldValidation::Ignore,
         Some("Warn") => FieldValidation::Warn,
         // Other values were refused before.
         Some(_) => FieldValidation::Strict,
     };
+    match mode {
+        FieldValidation::Ignore => Ok(Vec::new()),
+        FieldValidation::Warn => Ok(unknown),
+        FieldValidation::Strict => Err(strict_error(kind, unknown)),
+    }
+}
+
+/// Removes the unknown fields of an object, and returns them.
+fn prune(schema: Option<&Value>, object: &mut Value, empty: Empty) -> Result<Vec<Cause>, ApiError> {
     let mut unknown = object_metadata::clean(object, "", empty)?;
     if let Some(wanted) = schema {
         unknown.extend(schema::clean_embedded(wanted, object, "")?);
         unknown.extend(schema::prune_unknown(wanted, object));
     }
-    match mode {
-        FieldValidation::Ignore => Ok(Vec::new()),
-        FieldValidation::Warn => Ok(unknown),
-        FieldValidation::Strict if unknown.is_empty() => Ok(unknown),
-        FieldValidation::Strict => {
-            let more = unknown.len().saturating_sub(CAUSES_MAX);
-            let mut list: Vec<&str> = unknown
-                .iter()
-                .take(CAUSES_MAX)
-                .map(|c| c.message.as_str())
-                .collect();
-            let more = format!("and {more} more");
-            if unknown.len() > CAUSES_MAX {
-                list.push(&more);
-            }
-            let mut error = ApiError::bad_request(format!(
-                "{} in version \"{}\" cannot be handled as a {}: strict decoding error: {}",
-                kind.kind,
-                kind.version,
-                kind.kind,
-                list.join(", ")
-            ));
-            error.causes = unknown;
-            error.causes.truncate(CAUSES_MAX);
-            Err(error)
-        }
+    Ok(unknown)
+}
+
+/// Whether a cluster has the kind, and would drop these fields too. The schema of a kind may lack
+/// a field that a cluster obeys, and without that field the object would mean something else.
+fn kubernetes_drops(service: &Service, kind: &Kind, unknown: &[Cause]) -> bool {
+    match types::of_kind(&kind.api_version(), &kind.kind) {
+        Some(found) => !unknown.iter().any(|cause| found.has_field(&cause.field)),
+        None => service.registry.is_defined(kind),
+    }
+}
+
+/// The error for an object that has a key twice.
+pub(crate) fn ambiguous(kind: &Kind, mut object: Value, duplicate: Cause) -> ApiError {
+    let mut causes = prune(kind.schema.as_ref(), &mut object, Empty::Dropped).unwrap_or_default();
+    causes.truncate(CAUSES_MAX - 1);
+    causes.push(duplicate);
+    strict_error(kind, causes)
+}
+
+fn strict_error(kind: &Kind, mut causes: Vec<Cause>) -> ApiError {
+    let more = causes.len().saturating_sub(CAUSES_MAX);
+    let more = (more > 0).then(|| format!("and {more} more"));
+    causes.truncate(CAUSES_MAX);
+    let messages = causes.iter().map(|cause| cause.message.as_str());
+    let message = format!(
+        "{0} in version \"{1}\" cannot be handled as a {0}: strict decoding error: {2}",
+        kind.kind,
+        kind.version,
+        Vec::from_iter(messages.chain(more.as_deref())).join(", ")
+    );
+    ApiError {
+        causes,
+        ..ApiError::bad_request(message)
     }
 }
 

@@ -99,23 +99,6 @@ fn complete_namespace(old: Option<&Value>, object: &mut Value) {
     }
 }
 
-/// Gives a new Job its selector, and its pods the labels.
-fn complete_job(object: &mut Value) {
-    let (uid, name) = (
-        super::object::uid(object).to_owned(),
-        name(object).to_owned(),
-    );
-    let labels = &mut object["spec"]["template"]["metadata"]["labels"];
-    for prefix in ["", "batch.kubernetes.io/"] {
-        labels[format!("{prefix}controller-uid")] = uid.clone().into();
-        labels[format!("{prefix}job-name")] = name.clone().into();
-    }
-    if object.pointer("/spec/selector").is_none() {
-        let labels = json!({"batch.kubernetes.io/controller-uid": uid});
-        object["spec"]["selector"] = json!({"matchLabels": labels});
-    }
-}
-
 impl Checks {
     async fn check_namespace(&self, kind: &Kind, object: &Value) -> Result<(), ApiError> {
         let namespace = namespace(object);
@@ -226,7 +209,7 @@ impl Checks {
             {
                 object["data"]["token"] = STANDARD.encode(&*self.token).into();
             }
-            "Job" if old.is_none() => complete_job(object),
+            "Job" if old.is_none() => krake_kube_kinds::generate_job_labels(object),
             "CustomResourceDefinition" => {
                 let causes = crds::check(object);
                 if !causes.is_empty() {

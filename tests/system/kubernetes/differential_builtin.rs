@@ -21,20 +21,18 @@ use crate::differential::{client, own};
 const MERGE: &str = "application/merge-patch+json";
 const STRATEGIC: &str = "application/strategic-merge-patch+json";
 const APPLY: &str = "application/apply-patch+yaml";
+/// The first container of a template.
+const MAIN: &str = "/spec/template/spec/containers/0";
 
 /// Fields that a cluster assigns, and its defaults that no client of ours needs.
 const ONLY_IN_CLUSTERS: &[&str] = &[
-    "batch.kubernetes.io/controller-uid",
-    "batch.kubernetes.io/job-name",
     "clusterIP",
     "clusterIPs",
-    "controller-uid",
     "enableServiceLinks",
     "externalTrafficPolicy",
     "internalTrafficPolicy",
     "ipFamilies",
     "ipFamilyPolicy",
-    "job-name",
     "manualSelector",
     "metrics",
     "nodePort",
@@ -60,7 +58,11 @@ impl Admission for Checks {
         _subresource: &str,
         _dry_run: bool,
     ) -> Result<(), ApiError> {
-        krake_kube_kinds::admit(kind, old, object)
+        krake_kube_kinds::admit(kind, old, object)?;
+        if kind.kind == "Job" && old.is_none() {
+            krake_kube_kinds::generate_job_labels(object);
+        }
+        Ok(())
     }
 }
 
@@ -168,7 +170,6 @@ fn mutations(value: &Value, pointer: &str, found: &mut Vec<(String, Value)>) {
 
 /// New objects that we refuse: kind, pointer and value.
 fn invalid() -> Value {
-    const MAIN: &str = "/spec/template/spec/containers/0";
     let term = |operator: &str, values: &[&str]| json!({"key": "app", "operator": operator, "values": values});
     json!([
         ["Deployment", "/spec/replica", 1],
@@ -229,6 +230,31 @@ fn invalid() -> Value {
     ])
 }
 
+/// New Jobs and `CronJob`s that we refuse, in the form of [`invalid`].
+fn invalid_jobs() -> Value {
+    json!([
+        ["Job", format!("{MAIN}/resources"), {"requests": {"cpu": 2}, "limits": {"cpu": 1}}],
+        ["Job", format!("{MAIN}/resources"), {"requests": {"cpu": -1}}],
+        ["Job", format!("{MAIN}/resources"), {"requests": {"example.org/gpu": 1}}],
+        ["Job", "/spec/template/spec/activeDeadlineSeconds", 0],
+        ["Job", "/spec/parallelism", -1],
+        ["Job", "/spec/completionMode", "indexed"],
+        ["Job", "/spec/backoffLimitPerIndex", 1],
+        ["Job", "/spec/maxFailedIndexes", 1],
+        ["Job", "/spec/managedBy", "queue"],
+        ["Job", "/spec/podReplacementPolicy", "Never"],
+        ["Job", "/spec/selector", {"matchLabels": {"app": "a"}}],
+        ["Job", "/spec/successPolicy", {"rules": [{"succeededCount": 1}]}],
+        ["Job", "/spec/podFailurePolicy", {"rules": [{"action": "FailIndex"}]}],
+        ["Job", "/spec/podFailurePolicy", {"rules": [{"action": "Ignore",
+            "onExitCodes": {"containerName": "b", "operator": "In", "values": [1, 0]}}]}],
+        ["CronJob", "/spec/jobTemplate/spec/completionMode", "Indexed"],
+        ["CronJob", "/spec/jobTemplate/spec/podFailurePolicy", {}],
+        ["CronJob", "/spec/jobTemplate/spec/manualSelector", true],
+        ["CronJob", "/spec/concurrencyPolicy", "Never"],
+    ])
+}
+
 /// Changes of immutable fields, in the form of [`invalid`].
 fn immutable() -> Value {
     json!([
@@ -237,6 +263,7 @@ fn immutable() -> Value {
         ["StatefulSet", "/spec/serviceName", "other"],
         ["StatefulSet", "/spec/volumeClaimTemplates/0/spec/resources/requests/storage", "2Gi"],
         ["Job", "/spec/completions", 2],
+        ["Job", "/spec/podFailurePolicy", {}],
         ["Job", "/spec/template/spec/containers/0/image", "other"],
         ["Pod", "/spec/containers/0/args", ["other"]],
         ["ConfigMap", "/data/a.txt", "b"],
@@ -331,11 +358,12 @@ fn content(answer: &Answer) -> Value {
     let mut object = answer.body.clone();
     let kind = object["kind"].as_str().unwrap_or_default().to_owned();
     krake_kube_kinds::fill_cluster_defaults(&kind, &mut object);
-    object["metadata"].take();
+    let metadata = object["metadata"].take();
     if kind == "Job" {
-        // A cluster selects a Job's pods by its UID.
-        object["spec"]["selector"].take();
-        object["spec"]["template"]["metadata"].take();
+        object["metadata"] = json!({"labels": metadata["labels"]});
+        // Each server gives a Job another UID, which its labels and its selector have.
+        let uid = metadata["uid"].as_str().unwrap();
+        return serde_json::from_str(&object.to_string().replace(uid, "UID")).unwrap();
     }
     object
 }
@@ -416,7 +444,11 @@ async fn built_in_kinds_are_checked_and_stored_as_by_a_real_api_server() {
     }
     let sample = |kind: &str| samples.iter().find(|s| s.object["kind"] == kind).unwrap();
     let create: fn(&Sample, &str, &Value) -> Request = Sample::create;
-    for (cases, make) in [(invalid(), create), (immutable(), Sample::update)] {
+    for (cases, make) in [
+        (invalid(), create),
+        (invalid_jobs(), create),
+        (immutable(), Sample::update),
+    ] {
         for case in cases.as_array().unwrap() {
             let (kind, pointer) = (case[0].as_str().unwrap(), case[1].as_str().unwrap());
             let request = make(sample(kind), pointer, &case[2]);

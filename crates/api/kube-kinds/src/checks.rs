@@ -1,7 +1,10 @@
-//! Checks the names and selectors in an object.
+//! Checks the names, selectors and resources in an object.
+
+mod jobs;
 
 use std::collections::BTreeSet;
 
+use krake_kube_api::types::millis;
 use krake_kube_api::{Cause, is_domain_label, is_key, is_word};
 use serde_json::{Map, Value};
 
@@ -30,7 +33,8 @@ pub(crate) fn check(kind: &str, object: &Value) -> Vec<Cause> {
             checks.strategy();
         }
         "ReplicaSet" | "DaemonSet" => checks.workload(),
-        "Job" if object["spec"]["manualSelector"] == true => checks.workload(),
+        "Job" => checks.job(),
+        "CronJob" => checks.cron_job(),
         "PodDisruptionBudget" => checks.selector("/spec/selector"),
         "NetworkPolicy" => checks.selector("/spec/podSelector"),
         "Service" => checks.service(),
@@ -49,6 +53,16 @@ impl<'a> Checks<'a> {
     fn invalid(&mut self, field: impl Into<String>, value: &str, rule: &str) {
         let message = format!("Invalid value: \"{value}\": {rule}");
         self.causes.push(Cause::new(field, message));
+    }
+
+    /// Checks the number at a pointer, if there is one.
+    fn within(&mut self, at: &str, least: i64, most: i64) {
+        let (found, rule) = match number(self.object, at) {
+            Some(found) if found < least => (found, format!("must be at least {least}")),
+            Some(found) if found > most => (found, format!("must be at most {most}")),
+            _ => return,
+        };
+        self.invalid(field_at(at), &found.to_string(), &rule);
     }
 
     fn entries(&self, at: &str) -> impl Iterator<Item = (&'a String, &'a Value)> + use<'a> {
@@ -128,9 +142,7 @@ impl<'a> Checks<'a> {
     /// Checks an object that selects the pods of its template.
     fn workload(&mut self) {
         let spec = &self.object["spec"];
-        if let Some(count) = number(spec, "/replicas").filter(|count| *count < 0) {
-            self.invalid("spec.replicas", &count.to_string(), "must be at least 0");
-        }
+        self.within("/spec/replicas", 0, i64::MAX);
         let before = self.causes.len();
         self.selector("/spec/selector");
         let selector = &spec["selector"];
@@ -192,6 +204,8 @@ impl<'a> Checks<'a> {
             let cause = Cause::new(format!("{field}.restartPolicy"), message);
             self.causes.push(cause.because("FieldValueRequired"));
         }
+        self.within(&format!("{at}/activeDeadlineSeconds"), 1, i32::MAX.into());
+        self.resources(&field, object.pointer(at).unwrap_or(&Value::Null));
         let (mut volumes, mut names) = (BTreeSet::new(), BTreeSet::new());
         self.unique_names(&format!("{at}/volumes"), &mut volumes);
         let claims = list(object, "/spec/volumeClaimTemplates");
@@ -213,12 +227,45 @@ impl<'a> Checks<'a> {
         if text(container, "/image").is_empty() {
             self.causes.push(Cause::required(format!("{field}.image")));
         }
+        self.resources(field, container);
         for (index, mount) in list(container, "/volumeMounts").iter().enumerate() {
             let wanted = text(mount, "/name");
             if !volumes.contains(wanted) {
                 let field = format!("{field}.volumeMounts[{index}].name");
                 let cause = Cause::new(field, format!("Not found: \"{wanted}\""));
                 self.causes.push(cause.because("FieldValueNotFound"));
+            }
+        }
+    }
+
+    /// Checks the requests and limits of a container or a pod.
+    fn resources(&mut self, field: &str, owner: &Value) {
+        let resources = &owner["resources"];
+        for part in ["limits", "requests"] {
+            for (name, amount) in resources[part].as_object().into_iter().flatten() {
+                let (Some(amount), limit) = (amount.as_str(), &resources["limits"][name]) else {
+                    continue;
+                };
+                let at = format!("{field}.resources.{part}");
+                if millis(amount).is_some_and(i128::is_negative) {
+                    self.invalid(format!("{at}[{name}]"), amount, "must be at least 0");
+                }
+                // A Kubernetes node cannot overcommit devices and huge pages.
+                let is_exact = name.starts_with("hugepages-")
+                    || (name.contains('/') && !name.contains("kubernetes.io/"));
+                if is_exact && limit.is_null() {
+                    let message =
+                        format!("Required value: {name} needs a limit that equals its request");
+                    let cause = Cause::new(format!("{field}.resources.limits"), message);
+                    self.causes.push(cause.because("FieldValueRequired"));
+                }
+                let limit = limit.as_str().unwrap_or_default();
+                let rule = match millis(amount).zip(millis(limit)) {
+                    Some((amount, limit)) if is_exact && amount != limit => "must equal",
+                    Some((amount, limit)) if amount > limit => "must be at most",
+                    _ => continue,
+                };
+                self.invalid(at, amount, &format!("{rule} the {name} limit of {limit}"));
             }
         }
     }

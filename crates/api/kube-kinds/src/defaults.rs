@@ -153,8 +153,8 @@ fn binding(object: &mut Value) {
     }
 }
 
-/// Fills in the defaults that a cluster gives pods and claims, and that [`admit`](crate::admit)
-/// does not store.
+/// Fills in the defaults that a cluster gives pods, Jobs and claims, and that
+/// [`admit`](crate::admit) does not store.
 pub fn fill_cluster_defaults(kind: &str, object: &mut Value) {
     if let Some(spec) = pod_spec_at(kind).and_then(|at| object.pointer_mut(at)) {
         pod(spec);
@@ -162,6 +162,14 @@ pub fn fill_cluster_defaults(kind: &str, object: &mut Value) {
     let claim = json!({"volumeMode": "Filesystem"});
     match kind {
         "PersistentVolumeClaim" => add_at(object, "/spec", &claim),
+        "Job" => {
+            let rules = items_mut(object, "/spec/podFailurePolicy/rules");
+            for pattern in rules.flat_map(|rule| items_mut(rule, "/onPodConditions")) {
+                if text(pattern, "/status").is_empty() {
+                    pattern["status"] = "True".into();
+                }
+            }
+        }
         "StatefulSet" => {
             for template in items_mut(object, "/spec/volumeClaimTemplates") {
                 template["apiVersion"] = "v1".into();

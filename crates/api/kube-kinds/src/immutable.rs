@@ -3,8 +3,8 @@
 use krake_kube_api::{Cause, Kind, types};
 use serde_json::Value;
 
-use crate::defaults;
 use crate::object::{field_at, items_mut, list, remove};
+use crate::{defaults, generated};
 
 /// The fields in the spec of a `StatefulSet` that may change.
 const OF_SET: &[&str] = &[
@@ -129,16 +129,33 @@ fn job(mut pair: Pair) -> Vec<Cause> {
         "/spec/completionMode",
         "/spec/backoffLimitPerIndex",
         "/spec/managedBy",
+        "/spec/podFailurePolicy",
+        "/spec/successPolicy",
     ];
+    let (new, mut causes) = (&pair.0[1], Vec::new());
+    let completions = &new["spec"]["completions"];
     if old["spec"]["completionMode"] != "Indexed" {
         fixed.push("/spec/completions");
+    } else if ![
+        &old["spec"]["completions"],
+        &new["spec"]["parallelism"],
+        &Value::Null,
+    ]
+    .contains(&completions)
+    {
+        let message = format!(
+            "Invalid value: {completions}: can only change together with spec.parallelism; set both to the same number"
+        );
+        causes.push(Cause::new("spec.completions", message));
     }
     if old["spec"].get("selector").is_some() {
         fixed.push("/spec/selector");
     }
     if old["spec"]["suspend"] == true && old["status"].get("startTime").is_none() {
+        causes.extend(generated::changed_job_labels(old, new));
         pair = pair.without("/spec/template", &["metadata"]);
         pair = pair.without("/spec/template/spec", OF_SUSPENDED);
     }
-    changed(&pair.0[0], &pair.0[1], &fixed)
+    causes.extend(changed(&pair.0[0], &pair.0[1], &fixed));
+    causes
 }

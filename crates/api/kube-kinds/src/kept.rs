@@ -2,13 +2,17 @@
 
 use serde_json::Value;
 
+use crate::generated;
 use crate::object::{has_node_ports, items_mut, list, remove, text};
 
 pub(crate) fn keep_assigned(kind: &str, old: &Value, object: &mut Value) {
     match kind {
         "Service" => service(old, object),
         "PersistentVolumeClaim" => keep(old, object, &["volumeName"]),
-        "Job" => keep(old, object, &["selector"]),
+        "Job" => {
+            keep(old, object, &["selector"]);
+            generated::keep_job_labels(old, object);
+        }
         _ => {}
     }
 }

@@ -87,9 +87,14 @@ pub(crate) fn remove(map: &mut Value, field: &str) -> Option<Value> {
     map.as_object_mut()?.remove(field)
 }
 
-/// How errors name the field at a pointer: `spec.selector`.
+/// How errors name the field at a pointer: `spec.ports[0].name`.
 pub(crate) fn field_at(pointer: &str) -> String {
-    pointer.trim_start_matches('/').replace('/', ".")
+    let step = |step: &str| match step.parse::<usize>() {
+        Ok(index) => format!("[{index}]"),
+        Err(_) => format!(".{step}"),
+    };
+    let field: String = pointer.split('/').skip(1).map(step).collect();
+    field.trim_start_matches('.').to_owned()
 }
 
 /// The pointer to the pod spec in objects of a kind.

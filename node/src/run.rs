@@ -10,6 +10,7 @@ use anyhow::Context;
 use krake_config::{BackendConfig, Config, SiteConfig};
 use krake_consensus::{DiskError, Host};
 use krake_gossip::{Network, NetworkConfig};
+use krake_kube_api::types::MINOR;
 use krake_kube_api::{FieldValidation, Registry, Service, Waiting};
 use krake_model::{AppKey, FederationId};
 use krake_node_catalog::catalog::Catalog;
@@ -361,7 +362,7 @@ pub(crate) fn service(checks: &Arc<Checks>) -> Arc<Service> {
         store: Arc::clone(&checks.store) as _,
         admission: Arc::clone(checks) as _,
         version: json!({
-            "major": "1", "minor": "33", "gitVersion": format!("v1.33.0+krake-{}", env!("CARGO_PKG_VERSION")),
+            "major": "1", "minor": MINOR, "gitVersion": format!("v1.{MINOR}.0+krake-{}", env!("CARGO_PKG_VERSION")),
             "platform": format!("{}/{}", std::env::consts::OS, std::env::consts::ARCH),
         }),
         field_validation: FieldValidation::Strict,

@@ -12,7 +12,7 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::response::Response;
 use krake_kube_api::service::asked::Asked;
-use krake_kube_api::service::body::{parse, read_bytes};
+use krake_kube_api::service::body::{parse_body, read_bytes};
 use krake_kube_api::service::{respond, with_warnings};
 use krake_kube_api::{ApiError, Cause, Freshness, Registry};
 use krake_model::kinds::{CRDS, EXTENSIONS};
@@ -171,7 +171,8 @@ async fn write(
     let (parts, definitions, is_helm) = (&shared.parts, &shared.definitions, is_helm(&request));
     let (head, body) = request.into_parts();
     let bytes = read_bytes(body).await?;
-    let written = parse(&bytes).unwrap_or_default();
+    let written = parse_body(&head.headers, Body::from(bytes.clone())).await;
+    let written = written.unwrap_or_default();
     let name = asked.name.as_deref().or(written.view().try_name());
     let (name, user) = (name.unwrap_or_default(), &admitted.caller.principal.name);
     let (stored, right) = (

@@ -40,6 +40,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use jiff::Timestamp;
+use krake_kube_api::types::MINOR;
 use krake_kube_api::{
     FieldValidation, Kind, MemoryStore, Registry, Service, Store as _, Waiting, store::Journal,
 };
@@ -53,7 +54,10 @@ pub(crate) use self::simulate::pods::RUN_FOR_ANNOTATION;
 use crate::pod_proxy;
 
 /// The Kubernetes version that the API reports.
-pub(crate) const VERSION: &str = "v1.33.0";
+pub(crate) fn version() -> String {
+    format!("v1.{MINOR}.0")
+}
+
 /// Number of events that are kept for watches. A client that falls further behind has to list
 /// again.
 const EVENTS_MAX: usize = 1000;
@@ -155,7 +159,7 @@ pub async fn serve(options: Options, stop: CancellationToken) -> anyhow::Result<
         registry: Arc::clone(&registry),
         store: Arc::clone(&store) as Arc<dyn krake_kube_api::Store>,
         admission: Arc::new(checks),
-        version: json!({"major": "1", "minor": "33", "gitVersion": format!("{VERSION}+krake-embedded"), "platform": "linux/amd64"}),
+        version: json!({"major": "1", "minor": MINOR, "gitVersion": format!("{}+krake-embedded", version()), "platform": "linux/amd64"}),
         field_validation: FieldValidation::Warn,
         waiting: Waiting::default(),
     });

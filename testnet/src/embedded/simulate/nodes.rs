@@ -68,7 +68,7 @@ fn node(site: &str, name: &str, has: &Value, now: &str) -> Value {
                 condition("Ready", "True", "KubeletReady"),
             ],
             "addresses": [{"type": "Hostname", "address": name}],
-            "nodeInfo": {"kubeletVersion": super::super::VERSION, "operatingSystem": "linux", "architecture": "amd64",
+            "nodeInfo": {"kubeletVersion": super::super::version(), "operatingSystem": "linux", "architecture": "amd64",
                 "osImage": "simulated", "containerRuntimeVersion": "simulated://1", "kernelVersion": "0",
                 "kubeProxyVersion": "", "machineID": name, "systemUUID": name, "bootID": name},
         },

@@ -182,9 +182,9 @@ fn a_job_lists_one_pod_after_a_failover_and_keeps_its_events_after_its_end() {
     let job = kept
         .cluster_get(&["jobs", "short", "-n", "krake-default"])
         .unwrap();
-    succeeded(&kept.apply_in_cluster(&json!({"apiVersion": "v1", "kind": "Event", "reason": "Ended",
+    kept.cluster_put("/api/v1/namespaces/krake-default/events/short.1", &json!({"apiVersion": "v1", "kind": "Event", "reason": "Ended",
         "metadata": {"namespace": "krake-default", "name": "short.1"},
-        "involvedObject": {"kind": "Job", "name": "short", "namespace": "krake-default", "uid": job["metadata"]["uid"]}})));
+        "involvedObject": {"kind": "Job", "name": "short", "namespace": "krake-default", "uid": job["metadata"]["uid"]}}));
     let about = "fieldSelector=involvedObject.kind%3DJob,involvedObject.name%3Dshort";
     let events = items(other, &format!("/api/v1/namespaces/default/events?{about}"));
     assert!(

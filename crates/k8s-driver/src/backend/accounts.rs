@@ -68,7 +68,7 @@ impl Inner {
 
     fn owners_in(&self, places: &BTreeSet<&str>) -> Owners {
         let mut owners = Owners::default();
-        for (uid, (app, place)) in self.jobs.ended_apps(None) {
+        for (uid, (app, place)) in self.jobs.ended_apps(|_, _, _| true) {
             owners.apps.entry(place).or_default().insert(uid, app);
         }
         self.each_ledger(|ledger| {

@@ -55,11 +55,21 @@ fn is_stray(pod: &ObjectMeta) -> bool {
 }
 
 impl Inner {
-    /// The applications of a namespace of the federation, or of all.
-    async fn apps_in(&self, namespace: Option<&str>) -> Result<Apps, BackendError> {
+    /// Some applications of a namespace of the federation, or of all. `has` gets the UID of each, and
+    /// its namespace in the cluster.
+    async fn apps_in(
+        &self,
+        namespace: Option<&str>,
+        mut has: impl FnMut(AppUid, &str) -> bool + Clone,
+    ) -> Result<Apps, BackendError> {
+        let is_here = |app: &AppKey| namespace.is_none_or(|name| app.namespace == name);
+        let mut has_ended = has.clone();
         self.load().await?;
         let (mut apps, mut places) = (Apps::new(), BTreeMap::new());
-        for (uid, (app, place)) in self.jobs.ended_apps(namespace) {
+        for (uid, (app, place)) in self
+            .jobs
+            .ended_apps(|uid, app, place| is_here(app) && has_ended(uid, place))
+        {
             let key = (place.clone(), app.namespace.clone());
             if !places.contains_key(&key) {
                 places.insert(key.clone(), self.is_for(&place, &app).await?);
@@ -68,7 +78,7 @@ impl Inner {
         }
         let known = self.known.lock();
         let ledgers = known.values().map(|known| &known.ledger);
-        let ledgers = ledgers.filter(|one| namespace.is_none_or(|name| one.app.namespace == name));
+        let ledgers = ledgers.filter(|one| is_here(&one.app) && has(one.uid, &one.namespace));
         apps.extend(ledgers.map(|one| (one.uid, (one.app.clone(), one.namespace.clone()))));
         Ok(apps)
     }
@@ -162,7 +172,10 @@ impl Inner {
         namespace: Option<&str>,
         (name, labels): (Option<&str>, Option<&str>),
     ) -> Result<Vec<Instance>, BackendError> {
-        let apps = self.apps_in(namespace).await?;
+        // There may be thousands, and one for each place is enough to find the places.
+        let mut seen = std::collections::BTreeSet::new();
+        let is_first = move |_, place: &str| !seen.contains(place) && seen.insert(place.to_owned());
+        let apps = self.apps_in(namespace, is_first).await?;
         let (resource, _) = self.cluster.resource("v1", "Pod").await?;
         let places = self.places_with_pods(&apps, namespace).await?;
         let mut pods = Vec::new();
@@ -176,21 +189,28 @@ impl Inner {
                     call("listing pods", api.list(&cached)).await?.items
                 }
             };
-            let mut is_created = None;
-            for mut pod in found {
+            let mut roots = Vec::new();
+            for pod in &found {
                 // The driver may not read the owners of a machine's pod.
                 let is_machine = pod
                     .owner_references()
                     .iter()
                     .any(|one| one.kind == INSTANCE);
-                let app = match labelled(&pod.metadata) {
+                roots.push(match labelled(&pod.metadata) {
                     Some(uid) if is_machine => Some(uid),
                     own => self
                         .root_of(&pod.metadata)
                         .await?
                         .map(|(uid, _)| uid)
                         .or(own),
-                };
+                });
+            }
+            let wanted = std::collections::BTreeSet::from_iter(roots.iter().flatten().copied());
+            let apps = self
+                .apps_in(namespace, |uid, _| wanted.contains(&uid))
+                .await?;
+            let mut is_created = None;
+            for (mut pod, app) in found.into_iter().zip(roots) {
                 let is_stray = app.is_none() && is_stray(&pod.metadata);
                 if is_stray && is_created.is_none() {
                     is_created = Some(self.has_created(place).await?);

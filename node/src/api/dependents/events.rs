@@ -61,7 +61,7 @@ async fn sources(
             true => parts
                 .dependents
                 .sites
-                .having(DependentKind::Pod, Some(namespace)),
+                .selected(DependentKind::Pod, &Selection::of_job(namespace, name)),
             false => parts.dependents.sites.running(Some(namespace)),
         };
         let sites = sites.into_keys();

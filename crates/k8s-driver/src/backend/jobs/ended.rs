@@ -103,12 +103,14 @@ impl Jobs {
         }
     }
 
-    /// The applications that have left Jobs in a namespace of the federation, or in any, each with
-    /// its namespace in the cluster.
-    pub(crate) fn ended_apps(&self, namespace: Option<&str>) -> Vec<(AppUid, (AppKey, String))> {
+    /// Some of the applications that have left Jobs, each with its namespace in the cluster.
+    pub(crate) fn ended_apps(
+        &self,
+        mut is_wanted: impl FnMut(AppUid, &AppKey, &str) -> bool,
+    ) -> Vec<(AppUid, (AppKey, String))> {
         let ended = self.ended.lock();
         let all = ended.iter().map(|((place, _), job)| (place, &job.app));
-        all.filter(|(_, (_, app))| namespace.is_none_or(|name| app.namespace == name))
+        all.filter(|(place, (uid, app))| is_wanted(*uid, app, place))
             .map(|(place, (uid, app))| (*uid, (app.clone(), place.clone())))
             .collect()
     }

@@ -53,7 +53,8 @@ impl Endpoints {
         }
         let services = krake_kube_kinds::find("Service").into_iter();
         let mut now = BTreeMap::<String, Named>::new();
-        for service in services.flat_map(|kind| self.pods.in_catalog(&kind, namespace, |_, _| true))
+        for service in
+            services.flat_map(|kind| self.pods.in_catalog(&kind, (namespace, ""), |_, _| true))
         {
             let place = service.view().namespace();
             let pods = pods.get(place).map_or(&[][..], Vec::as_slice);

@@ -79,16 +79,20 @@ impl Mirror {
         })
     }
 
-    /// The objects of a kind in this node's replica, with those that Applications show. `is_wanted`
-    /// gets the name and the JSON of each.
+    /// The objects of a kind in this node's replica, with those that Applications show. Their names
+    /// begin with `prefix`. `is_wanted` gets the name and the JSON of each.
     pub(super) fn in_catalog(
         &self,
         kind: &Kind,
-        namespace: Option<&str>,
+        (namespace, prefix): (Option<&str>, &str),
         is_wanted: impl Fn(&str, &[u8]) -> bool,
     ) -> Vec<Value> {
         let catalog = &self.sites.federation.catalog;
-        let prefix = records::object_key(&kind.plural, namespace.unwrap_or_default(), "");
+        let prefix = records::object_key(
+            &kind.plural,
+            namespace.unwrap_or_default(),
+            namespace.map_or("", |_| prefix),
+        );
         let groups = namespace.map_or_else(
             || catalog.shard_groups(),
             |name| vec![catalog.group_of(&app_of(name))],
@@ -188,7 +192,7 @@ impl Mirror {
     pub fn selector_of(&self, pod: &Value) -> Option<Value> {
         let owner = pod.view().owners().first()?;
         let kind = self.owners.iter().find(|kind| owner["kind"] == kind.kind)?;
-        let mut found = self.in_catalog(kind, pod.view().try_namespace(), |name, _| {
+        let mut found = self.in_catalog(kind, (pod.view().try_namespace(), ""), |name, _| {
             owner["name"] == name
         });
         Some(found.pop()?["spec"]["selector"].take())
@@ -226,8 +230,8 @@ impl Mirror {
             let has_it =
                 |_: &str, json: &[u8]| memchr::memmem::find(json, uid.as_bytes()).is_some();
             let kind = self.owners.iter().find(|kind| kind.plural == jobs::PLURAL);
-            let jobs =
-                kind.map(|kind| self.in_catalog(kind, selection.namespace.as_deref(), has_it));
+            let jobs = kind
+                .map(|kind| self.in_catalog(kind, (selection.namespace.as_deref(), ""), has_it));
             let mut jobs = jobs.iter().flatten();
             match jobs.find(|job| job.view().uid() == uid && job["spec"]["manualSelector"] != true)
             {
@@ -293,10 +297,7 @@ impl Mirror {
 
     /// Asks the sites, and returns the warnings.
     async fn collect(&self, selection: &Selection, begun: Instant) -> Vec<String> {
-        let (plural, sites) = (
-            self.of.plural(),
-            self.sites.having(self.of, selection.namespace.as_deref()),
-        );
+        let (plural, sites) = (self.of.plural(), self.sites.selected(self.of, selection));
         let path = format!("/{plural}?{}", selection.query());
         let asked = sites.keys().map(|node| self.sites.read(*node, None, &path));
         let answers: Vec<Result<Listed, String>> = join_all(asked).await;
@@ -373,12 +374,16 @@ impl Mirror {
         let listed = self.owners.iter().flat_map(|kind| {
             // The federation has other ReplicaSets than a site.
             let wants_all = has_sets && matches!(&*kind.kind, "Deployment" | "ReplicaSet");
-            match wants_all || references.iter().any(|(own, _)| *own == kind.kind) {
-                true => self.in_catalog(kind, Some(namespace), |name, _| {
-                    wants_all || references.contains(&(&kind.kind, name))
-                }),
-                false => Vec::new(),
-            }
+            let names = references.iter().filter(|(own, _)| *own == kind.kind);
+            let prefix = match Vec::from_iter(names)[..] {
+                _ if wants_all => "",
+                [] => return Vec::new(),
+                [(_, only)] => only,
+                _ => "",
+            };
+            self.in_catalog(kind, (Some(namespace), prefix), |name, _| {
+                wants_all || references.contains(&(&kind.kind, name))
+            })
         });
         let listed = Vec::from_iter(listed);
         let uids = listed.iter().map(|one| one.view().uid().to_owned());
@@ -451,7 +456,13 @@ impl Mirror {
                 .map(|name| stem(name).to_owned()),
         );
         let may_have = |name: &str, json: &[u8]| selection.may_have(name, json);
-        let more = (!is_whole).then(|| self.in_catalog(&self.kind, namespace, may_have));
+        let more = (!is_whole).then(|| {
+            self.in_catalog(
+                &self.kind,
+                (namespace, selection.name.as_deref().map_or("", stem)),
+                may_have,
+            )
+        });
         stems.extend(
             more.iter()
                 .flatten()
@@ -460,7 +471,17 @@ impl Mirror {
         let has = |name: &str| is_whole || stems.contains(stem(name));
         before.retain(|object| has(object.view().name()));
         let mut stored = BTreeMap::<String, Named>::new();
-        for object in self.in_catalog(&self.kind, namespace, |name, _| has(name)) {
+        for object in self.in_catalog(
+            &self.kind,
+            (
+                namespace,
+                stems
+                    .first()
+                    .filter(|_| stems.len() == 1)
+                    .map_or("", |only| only),
+            ),
+            |name, _| has(name),
+        ) {
             let [namespace, name] =
                 [object.view().namespace(), object.view().name()].map(str::to_owned);
             stored.entry(namespace).or_default().insert(name, object);

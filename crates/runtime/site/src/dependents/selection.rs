@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use krake_kube_api::selector::LabelSelector;
 use krake_model::Viewed as _;
 use krake_plain::owners::HASH;
+use krake_plain::shown::JOB_NAMES;
 use serde_json::Value;
 
 use super::Origin;
@@ -47,6 +48,14 @@ impl Selection {
                 .map(|(key, value)| (key.to_owned(), value.to_owned()))
                 .collect(),
             ..Self::all(namespace)
+        }
+    }
+
+    /// The pods of a Job.
+    pub fn of_job(namespace: &str, job: &str) -> Self {
+        Self {
+            labels: [(JOB_NAMES[1].to_owned(), job.to_owned())].into(),
+            ..Self::all(Some(namespace))
         }
     }
 

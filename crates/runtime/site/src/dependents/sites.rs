@@ -9,16 +9,18 @@ use hyper_util::rt::TokioIo;
 use krake_access::identity::Principal;
 use krake_driver::{DependentKind, is_shown_as_claim};
 use krake_model::NodeId;
-use krake_model::plain::app_of;
+use krake_model::plain::{app_of, app_of_job};
 use krake_node_catalog::kinds::views;
 use krake_node_catalog::records::{self, Home, Prefix};
 use krake_node_catalog::volumes;
 use krake_node_federation::federation::Federation;
 use krake_node_objects::plain::jobs;
 use krake_owner::world::{Liveness, World as _};
+use krake_plain::shown::JOB_NAMES;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
+use super::Selection;
 use crate::pods::{PRINCIPAL, SitePods};
 
 /// How long a site may take to answer a read.
@@ -74,9 +76,35 @@ impl Sites {
             .collect()
     }
 
+    /// The sites that may have some dependents. For the pods of one plain Job, this reads no other.
+    pub fn selected(&self, kind: DependentKind, selection: &Selection) -> BTreeMap<NodeId, String> {
+        let (catalog, namespace) = (&self.federation.catalog, selection.namespace.as_deref());
+        let job = JOB_NAMES.iter().find_map(|key| selection.labels.get(*key));
+        let job = namespace.zip(job).filter(|_| kind == DependentKind::Pod);
+        let stored = job.and_then(|(namespace, name)| {
+            catalog.entry(&records::object(jobs::PLURAL, namespace, name))
+        });
+        let Some(((namespace, name), stored)) = job.zip(stored) else {
+            return self.having(kind, namespace);
+        };
+        let apps = [app_of(namespace), app_of_job(namespace, name)];
+        let slots = apps
+            .iter()
+            .flat_map(|app| catalog.assignments(app).unwrap_or_default());
+        let copies = slots.flat_map(|(_, assign, _)| assign.copies);
+        let members = catalog
+            .members()
+            .into_iter()
+            .map(|one| (one.node, one.site.name));
+        let mut sites = self.former(Some(namespace));
+        sites.extend(members.filter(|(_, site)| jobs::site(&stored) == Some(site)));
+        sites.extend(copies.map(|copy| (copy.target.node, copy.target.site)));
+        sites
+    }
+
     /// The sites that may have dependents of a kind. Claims outlast their applications, and so do the
     /// pods of Jobs.
-    pub fn having(&self, kind: DependentKind, namespace: Option<&str>) -> BTreeMap<NodeId, String> {
+    fn having(&self, kind: DependentKind, namespace: Option<&str>) -> BTreeMap<NodeId, String> {
         let (catalog, mut sites) = (&self.federation.catalog, self.running(namespace));
         if kind == DependentKind::Pod {
             let prefix = records::object_key(jobs::PLURAL, namespace.unwrap_or_default(), "");

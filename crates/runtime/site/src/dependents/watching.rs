@@ -36,8 +36,8 @@ impl Mirror {
 
     /// A value that stays the same while the dependents do. It costs the clusters nothing. `None`
     /// if a site cannot tell.
-    async fn version(&self, namespace: Option<&str>) -> Option<Value> {
-        let sites = self.sites.having(self.of, namespace);
+    async fn version(&self, selection: &Selection) -> Option<Value> {
+        let sites = self.sites.selected(self.of, selection);
         let asked = sites
             .keys()
             .map(|node| self.sites.read(*node, None, "/versions"));
@@ -56,7 +56,7 @@ impl Mirror {
         loop {
             let slept = Instant::now();
             tokio::time::sleep(pause).await;
-            let version = self.version(selection.namespace.as_deref()).await;
+            let version = self.version(selection).await;
             if last
                 .as_ref()
                 .is_some_and(|(last, at)| version.as_ref() == Some(last) && at.elapsed() < believed)

@@ -66,9 +66,11 @@ lint_scripts() {
   need mypy
   need go go-nocgo
   git ls-files -z '*.sh' .ci | xargs -0 shellcheck
-  ruff check --no-cache --isolated --select E,F --line-length 100 testnet/src/openstack
+  local python=(testnet/src/openstack tests/system/workflows)
+  ruff check --no-cache --isolated --select E,F --line-length 100 "${python[@]}"
   mypy --cache-dir "$cache/mypy-cache" --disallow-untyped-defs --ignore-missing-imports \
-    --disable-error-code import-untyped testnet/src/openstack
+    --disable-error-code import-untyped "${python[@]}"
+  # The conformance tests are left out, because their module would compile most of Kubernetes.
   for module in testnet/vsphere tests/system/{data/storage,https/programs} \
     crates/api/kube-api/generate; do
     CGO_ENABLED=0 go -C "$module" vet -trimpath .

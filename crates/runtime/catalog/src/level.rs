@@ -54,6 +54,8 @@ features! {
     BusySites = 4,
     /// Defaults for applications that look ahead, and have a minimum gain for each metric.
     Forecasts = 3,
+    /// The deletion of plain objects after their owners.
+    GarbageCollection = 5,
     /// Gateways between sites.
     Gateways = 2,
     /// The earlier revisions of applications.
@@ -78,6 +80,8 @@ features! {
     MoveSettings = 2,
     /// Kubernetes objects without an Application around them.
     PlainObjects = 2,
+    /// Quotas for objects of built-in kinds and for limits, and quotas that go with their namespace.
+    QuotaKeys = 5,
     /// Roles and bindings for ServiceAccounts.
     ServiceAccounts = 2,
     /// CustomResourceDefinitions, and their objects as plain objects.

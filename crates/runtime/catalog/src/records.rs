@@ -20,6 +20,7 @@
 //! - `departed/NODE`, in the meta group: a member that left.
 //! - `audit/TIME-…`, and `refused/TIME-…` in the meta group: the audit trail.
 //! - `usage/NAMESPACE` and `fence/NAMESPACE`: claims on the quotas of a namespace.
+//! - `removed/NAMESPACE/UID`: a plain object that was removed, until its dependents have followed.
 //! - `issuer-keys/ISSUER`, in the meta group: the signing keys of an OpenID provider.
 //! - `gateways/NODE/BACKEND`, in the meta group: the gateway of a backend.
 //! - `claims/…`, in the meta group: the holders of public host names and ports.
@@ -247,6 +248,14 @@ pub fn objects(plural: &str, namespace: &str) -> Prefix<Value> {
         }
     };
     Prefix::new(home, object_key(plural, namespace, ""))
+}
+
+/// The prefix of the records of removed plain objects. Their value is an empty object.
+pub const REMOVED: &str = "removed/";
+
+/// The key that says that a plain object was removed. It is in the shard of that object.
+pub fn removed_key(namespace: &str, uid: &str) -> String {
+    format!("{REMOVED}{namespace}/{uid}")
 }
 
 /// The API group and the plural of the plain object with this key.

@@ -26,7 +26,7 @@ const MANAGERS_MAX: usize = 16;
 /// The namespaces that a finding names.
 const NAMED_MAX: usize = 3;
 /// The records of a shard whose keys go on with a namespace, beside plain objects.
-const IN_SHARDS: [&str; 13] = [
+const IN_SHARDS: [&str; 14] = [
     "applications",
     "assign",
     "bundles",
@@ -34,6 +34,7 @@ const IN_SHARDS: [&str; 13] = [
     "copies",
     "events",
     "placements",
+    "removed",
     "revisions",
     "rolebindings",
     "roles",

@@ -79,6 +79,13 @@ pub fn next(namespace: &str, contents: &Contents, now: &str) -> Step {
     }
 }
 
+/// Says of each object of a deleted namespace whether it is deleted now. Objects with pods go
+/// first, so that a Pod keeps its NetworkPolicies, Secrets and claims until it has stopped.
+pub fn goes_now(objects: &[Value]) -> impl Fn(&Value) -> bool + use<> {
+    let has_pods = objects.iter().any(|one| spec_in(one).is_some());
+    move |object| !object.view().is_deleted() && (!has_pods || spec_in(object).is_some())
+}
+
 /// Whether a part of a spec has any value. A patch that removes the last one leaves an empty map.
 fn is_set(part: &Value) -> bool {
     match part {
@@ -259,6 +266,17 @@ mod tests {
             json!({"copies": [{}], "conditions": [{"reason": "DataLooksLost"}]});
         (contents.objects, contents.application) = (Vec::new(), Some(application));
         assert!(!settle(&mut contents).view().is_deleted());
+    }
+
+    #[test]
+    fn a_deleted_namespace_keeps_its_other_objects_until_its_pods_are_gone() {
+        let mut objects = vec![object("v1", "Secret", "db")];
+        let going = |all: &[Value]| Vec::from_iter(all.iter().map(goes_now(all)));
+        assert_eq!(going(&objects), [true]);
+        objects.extend(with_pod().objects);
+        assert_eq!(going(&objects), [false, true]);
+        objects[1]["metadata"]["deletionTimestamp"] = NOW.into();
+        assert_eq!(going(&objects), [false, false]);
     }
 
     #[test]

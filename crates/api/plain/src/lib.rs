@@ -5,6 +5,7 @@
 //! - [`compose`]: the next step for the Application of a namespace
 //! - [`batch`]: Jobs that are placed by themselves
 //! - [`reflect`]: what the objects show of their copies
+//! - [`garbage`]: which objects go after their owners
 //! - [`rights`]: the roles and bindings that are meant for the sites
 //! - [`derived`]: the objects of other Applications
 //! - [`adoption`]: the objects of a cluster as plain objects, and back
@@ -16,6 +17,7 @@ pub mod bundle;
 pub mod compose;
 pub mod derived;
 pub mod endpoints;
+pub mod garbage;
 pub mod owners;
 pub mod reflect;
 pub mod rights;

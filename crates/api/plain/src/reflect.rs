@@ -5,12 +5,14 @@
 //! objects go. It never raises a generation, and a second call changes nothing.
 
 mod assigned;
+mod budgets;
 mod copies;
 #[cfg(test)]
 mod custom_tests;
 mod deletion;
 mod ends;
 mod ingresses;
+mod invalid;
 mod jobs;
 mod refusals;
 mod rollouts;
@@ -28,6 +30,7 @@ use krake_workload::shipped::has_ended;
 use serde_json::Value;
 
 pub use self::copies::{SiteCopy, Standing};
+pub(crate) use self::invalid::is_invalid;
 pub(crate) use self::rollouts::{HASH, revision_of};
 pub use self::warnings::Warning;
 
@@ -105,6 +108,7 @@ pub fn reflect(namespace: Namespace<'_>, now: Timestamp) -> Changes {
             if namespace.notes_sites && kind(stored) == "Job" {
                 jobs::show_absent(&mut object, &seen, now);
                 jobs::show_site(&mut object, stored, namespace);
+                invalid::fail(&mut object, namespace, now);
             }
             let refusal = refusals::show(&mut object, namespace, now);
             let preemption = jobs::preemption(stored, &object, namespace);
@@ -118,6 +122,9 @@ pub fn reflect(namespace: Namespace<'_>, now: Timestamp) -> Changes {
                     message,
                 }));
             }
+        }
+        if kind(stored) == "PodDisruptionBudget" && copies.is_empty() {
+            budgets::show_without_pods(&mut object, now);
         }
         let history = derived.iter().copied().filter(|one| is_of(one, stored));
         rollouts::keep(&mut object, history.collect(), &mut changes);

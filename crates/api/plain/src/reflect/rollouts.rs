@@ -56,7 +56,11 @@ pub(super) fn keep(owner: &mut Value, mut history: Vec<&Value>, changes: &mut Ch
         newest["metadata"]["labels"][HASH] = hash.into();
         newest["spec"] = json!({"selector": selector, "template": template});
         count(&mut newest, new_pods);
-        newest["spec"]["replicas"] = owner["spec"]["replicas"].clone();
+        // During a rollout, the newest ReplicaSet wants only the pods that it has got so far.
+        let wanted = number(&owner["spec"], "replicas");
+        if old_pods[0] == 0 || !is_observed(owner) || new_pods[0] > wanted {
+            newest["spec"]["replicas"] = owner["spec"]["replicas"].clone();
+        }
     } else {
         template["$patch"] = "replace".into();
         newest["kind"] = "ControllerRevision".into();
@@ -81,13 +85,16 @@ pub(super) fn keep(owner: &mut Value, mut history: Vec<&Value>, changes: &mut Ch
     }
 }
 
+fn is_observed(deployment: &Value) -> bool {
+    deployment["status"]["observedGeneration"] == deployment["metadata"]["generation"]
+}
+
 /// The numbers of all, ready and available pods with the newest template, and with earlier ones.
 /// A status does not say which pods are ready, so the earlier ones are taken to be.
 fn pods(deployment: &Value) -> ([u64; 3], [u64; 3]) {
     let status = &deployment["status"];
     let all = ["replicas", "readyReplicas", "availableReplicas"].map(|key| number(status, key));
-    let is_observed = status["observedGeneration"] == deployment["metadata"]["generation"];
-    let old = match is_observed {
+    let old = match is_observed(deployment) {
         true => all[0].saturating_sub(number(status, "updatedReplicas")),
         false => u64::MAX,
     };

@@ -401,3 +401,124 @@ fn the_end_of_a_job_is_shown_exactly_when_the_owner_has_recorded_it() {
     assert_eq!(end(Ready, Some(&lacks_it), &other, &other), Value::Null);
     assert_eq!(end(Progressing, None, &own, &[]), Value::Null);
 }
+
+#[test]
+fn a_budget_that_no_site_has_covers_no_pods() {
+    for (least, desired) in [(json!(2), 2), (json!("50%"), 0)] {
+        let mut objects = vec![object(
+            "PodDisruptionBudget",
+            &json!({"minAvailable": least}),
+        )];
+        play(&mut objects, &[]);
+        let counts = [
+            "observedGeneration",
+            "desiredHealthy",
+            "expectedPods",
+            "disruptionsAllowed",
+        ];
+        assert_eq!(
+            counts.map(|key| objects[0]["status"][key].clone()),
+            [2, desired, 0, 0]
+        );
+        let status = json!({"observedGeneration": 1, "expectedPods": 3});
+        play(
+            &mut objects,
+            &[(Counts, Ready, report(2, status, Value::Null))],
+        );
+        assert_eq!(
+            objects[0]["status"],
+            json!({"observedGeneration": 2, "expectedPods": 3})
+        );
+    }
+}
+
+#[test]
+fn during_a_stuck_rollout_each_replica_set_wants_the_pods_that_it_has() {
+    let mut objects = vec![deployment("a")];
+    play(&mut objects, &[(Counts, Ready, running(2, 2))]);
+    objects[0]["spec"] = deployment("broken")["spec"].take();
+    objects[0]["spec"]["replicas"] = 10.into();
+    let status =
+        json!({"observedGeneration": 3, "replicas": 13, "updatedReplicas": 5, "readyReplicas": 8});
+    play(
+        &mut objects,
+        &[(Counts, Ready, report(2, status, Value::Null))],
+    );
+    assert_eq!(
+        [1, 2].map(|at| objects[at]["spec"]["replicas"].clone()),
+        [8, 5]
+    );
+}
+
+const INVALID: &str = r#"applying Job/web: Job.batch "web" is invalid: spec.x: wrong"#;
+
+fn noted_job(note: &str) -> Value {
+    let mut job = object("Job", &json!({}));
+    job["apiVersion"] = "batch/v1".into();
+    job["metadata"]["annotations"] = json!({krake_model::keys::PLACED: note});
+    job
+}
+
+#[test]
+fn a_job_fails_only_if_each_of_its_sites_calls_it_invalid() {
+    let webhook = format!("admission webhook \"a\" denied the request: {INVALID}");
+    let ends = |job: Value, (state, refusal): (CopyState, &str)| {
+        let reports = [INVALID, refusal].map(|refusal| {
+            let refused = ObjectReport {
+                refusal: Some(refusal.to_owned()),
+                ..report(0, Value::Null, Value::Null)
+            };
+            BTreeMap::from([(title(&job), refused)])
+        });
+        let copies =
+            [(Progressing, &reports[0]), (state, &reports[1])].map(|(state, objects)| SiteCopy {
+                site: "oslo",
+                standing: Counts,
+                state,
+                objects: Some(objects),
+                has_newest: true,
+            });
+        let namespace = Namespace {
+            manifests: &[manifest_of(&job)],
+            objects: &[job],
+            copies: &copies,
+            notes_sites: true,
+            ..Namespace::default()
+        };
+        let written = super::reflect(namespace, NOW).written;
+        written.iter().any(krake_workload::shipped::has_ended)
+    };
+    for (other, fails) in [
+        ((Progressing, INVALID), true),
+        ((Unknown, INVALID), false),
+        ((Progressing, &webhook), false),
+        ((Progressing, "forbidden: exceeded quota: jobs"), false),
+    ] {
+        assert_eq!(ends(noted_job("alone"), other), fails, "{other:?}");
+    }
+    let mut preempted = noted_job("alone");
+    preempted["status"]["startTime"] = NOW.to_seconds_string().into();
+    assert!(!ends(preempted, (Progressing, INVALID)));
+}
+
+#[test]
+fn an_invalid_job_that_stays_with_its_namespace_fails_and_leaves_the_manifests() {
+    let job = noted_job("hook");
+    let namespace = Namespace {
+        manifests: &[manifest_of(&job)],
+        objects: &[job],
+        notes_sites: true,
+        ..Namespace::default()
+    };
+    let refused = ObjectReport {
+        refusal: Some(INVALID.to_owned()),
+        ..report(0, Value::Null, Value::Null)
+    };
+    let job = shown(namespace, refused);
+    let failed = super::status::condition(&job["status"], "Failed").unwrap();
+    assert_eq!(
+        failed["message"],
+        "oslo refuses it as invalid: spec.x: wrong. Create a corrected Job"
+    );
+    assert!(!crate::bundle::is_sent(&job));
+}

@@ -1,12 +1,13 @@
 //! What applications take of their namespace's quotas, and whether another one fits.
 
+pub mod objects;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use krake_model::AppOrigin;
 use krake_model::Viewed as _;
 use krake_model::plain::is_custom_group;
 use krake_model::resources::{parse_quantity, parse_quantity_millis};
-use krake_workload::data::copying::requested_bytes;
 use krake_workload::pods::pods_of;
 use krake_workload::requests::{CPU, MEMORY, PODS, Requests};
 use krake_workload::scalers::scalers_of;
@@ -21,6 +22,14 @@ pub const APPLICATIONS: &str = "count/applications.krake.dev";
 pub const COUNT: &str = "count/";
 /// The resource that counts the requests of claims.
 pub const STORAGE: &str = "storage";
+/// The resources that add up the limits of containers, each with the resource that they limit.
+const LIMITS: [(&str, &str); 3] = [
+    (CPU_LIMIT, CPU),
+    (MEMORY_LIMIT, MEMORY),
+    ("limits.ephemeral-storage", "ephemeral-storage"),
+];
+const CPU_LIMIT: &str = "limits.cpu";
+const MEMORY_LIMIT: &str = "limits.memory";
 /// How many objects that cannot be counted are named.
 const WARNINGS_MAX: usize = 5;
 
@@ -32,7 +41,8 @@ pub type Amounts = BTreeMap<String, u64>;
 pub struct Demand {
     /// The requests of the most pods that it can have.
     pub amounts: Amounts,
-    /// `cpu` or `memory`, if a container does not request it and so could take any amount.
+    /// `cpu` or `memory`, if a container does not request it and so could take any amount. The same
+    /// for their limits.
     pub unstated: BTreeSet<String>,
     /// For plain objects: the number of such pods by resource, and by a digest of their object's
     /// title and template. Each of these objects is changed on its own.
@@ -41,6 +51,18 @@ pub struct Demand {
     /// Whether it runs at all sites, so that it takes more when a site joins.
     #[serde(default)]
     pub is_everywhere: bool,
+}
+
+impl Demand {
+    /// The part whose change makes pods that do not state this resource new. Another ConfigMap does
+    /// not.
+    fn for_pods(&self, resource: &str) -> Self {
+        let matters = |one: &String| one == resource || !is_recent(one);
+        let mut part = self.clone();
+        part.amounts.retain(|one, _| matters(one));
+        part.unstated.retain(matters);
+        part
+    }
 }
 
 /// How often an Application runs its pods.
@@ -92,13 +114,23 @@ pub fn resource_of(key: &str) -> Option<&str> {
     match key {
         CPU | MEMORY | PODS | APPLICATIONS | "ephemeral-storage" => Some(key),
         "count/pods" => Some(PODS),
-        _ if counted_kind(key).is_some() => Some(key),
+        _ if counted_kind(key).is_some() || is_limit(key) => Some(key),
+        _ if let Some(resource) = objects::resource_of(key) => Some(resource),
         _ => key.strip_prefix("requests.").filter(|name| {
             [CPU, MEMORY, STORAGE, "ephemeral-storage"].contains(name)
                 || name.starts_with("hugepages-")
                 || name.contains('/')
         }),
     }
+}
+
+fn is_limit(resource: &str) -> bool {
+    LIMITS.iter().any(|(limit, _)| *limit == resource)
+}
+
+/// Whether nodes below level 5 ignore this resource in a quota.
+pub fn is_recent(resource: &str) -> bool {
+    is_limit(resource) || objects::resource_of(resource).is_some()
 }
 
 /// The custom kind whose objects a key of `spec.hard` counts, as `PLURAL.GROUP`.
@@ -113,7 +145,7 @@ pub fn amount(resource: &str, quantity: &Value) -> Option<u64> {
         .as_str()
         .map_or_else(|| quantity.to_string(), str::to_owned);
     match resource {
-        CPU => parse_quantity_millis(&text).ok(),
+        CPU | CPU_LIMIT => parse_quantity_millis(&text).ok(),
         _ => parse_quantity(&text).ok(),
     }
 }
@@ -121,8 +153,9 @@ pub fn amount(resource: &str, quantity: &Value) -> Option<u64> {
 /// Writes an amount as a quantity.
 pub fn quantity(resource: &str, amount: u64) -> String {
     let units: &[(u64, &str)] = match resource {
-        CPU => &[(1000, ""), (1, "m")],
-        _ if resource.contains('/') || resource == PODS => &[],
+        CPU | CPU_LIMIT => &[(1000, ""), (1, "m")],
+        PODS | objects::CLAIMS => &[],
+        _ if resource.contains('/') && !resource.ends_with("/requests.storage") => &[],
         _ => &[
             (1 << 40, "Ti"),
             (1 << 30, "Gi"),
@@ -166,6 +199,11 @@ pub fn demand(application: &Value) -> Demand {
             let resource = format!("{COUNT}{}", custom::qualified_kind(manifest));
             *demand.amounts.entry(resource).or_default() += 1;
         }
+        // Plain objects are counted in the catalog, because sites do not get all of them.
+        if !application.app_view().is_composed() {
+            let counts = objects::counts(manifest);
+            combine(&mut demand.amounts, &counts, u64::saturating_add);
+        }
         let Ok(Some(pods)) = pods_of(manifest) else {
             continue;
         };
@@ -173,7 +211,10 @@ pub fn demand(application: &Value) -> Demand {
         let daemons = status["daemonPods"][title(manifest)].as_u64();
         let count = copies.pods(manifest, scaled.chain(daemons).fold(pods.count, u64::max));
         let lacks = |resource: &&str| count > 0 && !states(&pods.template["spec"], resource);
-        for resource in [CPU, MEMORY].into_iter().filter(lacks) {
+        for resource in [CPU, MEMORY, CPU_LIMIT, MEMORY_LIMIT]
+            .into_iter()
+            .filter(lacks)
+        {
             demand.unstated.insert(resource.to_owned());
             if application.app_view().is_composed() {
                 let all = demand.unstated_pods.entry(resource.to_owned()).or_default();
@@ -187,6 +228,7 @@ pub fn demand(application: &Value) -> Demand {
             .amounts
             .into_iter();
         let mut each: Amounts = each.map(|(name, one)| (name.to_string(), one)).collect();
+        each.extend(limits_of_pod(&pods.template["spec"]));
         each.values_mut()
             .for_each(|one| *one = one.saturating_mul(count));
         combine(&mut demand.amounts, &each, u64::saturating_add);
@@ -195,16 +237,15 @@ pub fn demand(application: &Value) -> Demand {
         let each = [
             (CPU, all.cpu_millis),
             (MEMORY, all.memory_bytes),
+            (CPU_LIMIT, all.cpu_millis),
+            (MEMORY_LIMIT, all.memory_bytes),
             (PODS, all.pods),
         ];
         let each =
             each.map(|(name, amount)| (name.to_owned(), amount.saturating_mul(copies.sites)));
         combine(&mut demand.amounts, &each.into(), u64::saturating_add);
     }
-    let storage = storage(application).saturating_mul(copies.sites);
-    if storage > 0 {
-        demand.amounts.insert(STORAGE.to_owned(), storage);
-    }
+    demand.amounts.extend(storage(application, copies.sites));
 
     let count = u64::from(!matches!(
         application.app_view().origin(),
@@ -214,21 +255,44 @@ pub fn demand(application: &Value) -> Demand {
     demand
 }
 
-/// The bytes that the claims of an Application request at one site, together with its standby.
-fn storage(application: &Value) -> u64 {
+/// The claims of an Application and their bytes, at all its sites and with their standbys.
+fn storage(application: &Value, sites: u64) -> Amounts {
     let manifests = application.manifests();
-    let bytes = requested_bytes(manifests, |set| {
+    let mut amounts = objects::of_claims(manifests, |set| {
         let scaled = scalers_of(set, manifests).map(|scaler| scaler.most);
         scaled.fold(set["spec"]["replicas"].as_u64().unwrap_or(1), u64::max)
     });
-    bytes.saturating_mul(1 + u64::from(application.app_view().has_standby()))
+    let times = sites.saturating_mul(1 + u64::from(application.app_view().has_standby()));
+    (amounts.values_mut()).for_each(|one| *one = one.saturating_mul(times));
+    amounts
+}
+
+/// The limits of a pod. They add up as requests do, so they are read as requests.
+fn limits_of_pod(spec: &Value) -> Amounts {
+    let limited = |one: &Value| json!({"requests": one["resources"]["limits"]});
+    let containers = |key| {
+        let each = |one| json!({"resources": limited(one), "restartPolicy": one["restartPolicy"]});
+        Value::from_iter(list(spec, key).iter().map(each))
+    };
+    let spec = json!({"containers": containers("containers"), "resources": limited(spec),
+        "initContainers": containers("initContainers"), "overhead": spec["overhead"]});
+    let sums = Requests::of(&spec, &Value::Null).amounts.into_iter();
+    let sums = sums.filter_map(|(name, sum)| {
+        let (limit, _) = LIMITS.iter().find(|one| one.1 == &*name)?;
+        Some(((*limit).to_owned(), sum))
+    });
+    sums.collect()
 }
 
 /// Whether a pod as a whole, or each of its containers, has a request or a limit for a resource.
+/// For a resource such as `limits.cpu`, only a limit counts.
 fn states(spec: &Value, resource: &str) -> bool {
+    let (keys, resource) = match resource.strip_prefix("limits.") {
+        Some(limited) => (&["limits"][..], limited),
+        None => (&["requests", "limits"][..], resource),
+    };
     let has = |one: &Value| {
-        ["requests", "limits"]
-            .iter()
+        keys.iter()
             .any(|key| !one["resources"][key][resource].is_null())
     };
     let mut containers = list(spec, "initContainers")
@@ -300,7 +364,7 @@ fn escapes(resource: &str, old: &Demand, new: &Demand) -> bool {
 /// before the quota must not keep the others from being corrected or deleted.
 fn hides(resource: &str, old: &Demand, new: &Demand) -> bool {
     let Some(pods) = new.unstated_pods.get(resource) else {
-        return new.unstated.contains(resource) && new != old;
+        return new.unstated.contains(resource) && new.for_pods(resource) != old.for_pods(resource);
     };
     let before = old.unstated_pods.get(resource);
     pods.iter()
@@ -322,8 +386,12 @@ pub fn refusal(limits: &[Limit], others: &Amounts, old: &Demand, new: &Demand) -
     let exceeded = limits.iter().filter_map(|limit| {
         let Limit { quota, key, resource, most } = limit;
         if hides(resource, old, new) {
+            let must = match is_limit(resource) {
+                true => format!("have that limit: set resources.{resource}"),
+                false => format!("request {resource}: set resources.requests.{resource}"),
+            };
             return Some(format!(
-                "failed quota: {quota}: it limits {key}, so every container must request {resource}: set resources.requests.{resource}"
+                "failed quota: {quota}: it limits {key}, so every container must {must}"
             ));
         }
         if escapes(resource, old, new) {
@@ -340,6 +408,17 @@ pub fn refusal(limits: &[Limit], others: &Amounts, old: &Demand, new: &Demand) -
     });
     let exceeded: Vec<String> = exceeded.collect();
     (!exceeded.is_empty()).then(|| exceeded.join("; "))
+}
+
+/// Why an object may not add `more` to the counts of a namespace that has `used`.
+pub fn count_refusal(limits: &[Limit], used: &Amounts, more: &Amounts) -> Option<String> {
+    limits.iter().find_map(|limit| {
+        let Limit { quota, key, resource, most } = limit;
+        let (wanted, used) = (of(more, resource), of(used, resource));
+        (wanted > most.saturating_sub(used)).then(|| {
+            format!("exceeded quota: {quota}: it adds {key}={wanted}, and the namespace uses {used} of {most}: delete some, or raise the quota")
+        })
+    })
 }
 
 #[cfg(test)]
@@ -367,7 +446,9 @@ mod tests {
         let pod = json!({"initContainers": [sidecar, cpu("1")], "containers": [cpu("500m"), gpu]});
         let scaler = json!({"apiVersion": "autoscaling/v2", "kind": "HorizontalPodAutoscaler",
             "spec": {"scaleTargetRef": {"kind": "Deployment", "name": "web"}, "maxReplicas": 5}});
-        let counted = json!({APPLICATIONS: 1, "pods": 5, "cpu": 5500, "nvidia.com/gpu": 10, "memory": 5_u64 << 30});
+        let counted = json!({APPLICATIONS: 1, "pods": 5, "cpu": 5500, "nvidia.com/gpu": 10, "memory": 5_u64 << 30,
+            "limits.memory": 5_u64 << 30, "count/deployments.apps": 1, "count/replicasets.apps": 1,
+            "count/horizontalpodautoscalers.autoscaling": 1});
         assert_eq!(json!(app(&[web(2, &pod), scaler]).amounts), counted);
         let whole = json!({"containers": [cpu("1")], "resources": {"requests": {"cpu": 3}}});
         assert_eq!(app(&[web(2, &whole)]).amounts["cpu"], 6000);
@@ -477,6 +558,82 @@ mod tests {
                 .contains("must request cpu")
         );
         assert_eq!(why(0, &greedy, &greedy), None);
+    }
+
+    #[test]
+    fn the_keys_of_kubernetes_are_known_unless_only_sites_could_count_them() {
+        for (key, resource) in [
+            ("secrets", Some("count/secrets")),
+            ("count/jobs.batch", Some("count/jobs.batch")),
+            ("services.nodeports", Some("count/services.nodeports")),
+            ("count/persistentvolumeclaims", Some(objects::CLAIMS)),
+            ("limits.cpu", Some(CPU_LIMIT)),
+            ("count/events", None),
+            ("count/controllerrevisions.apps", None),
+            ("gold.storageclass.storage.k8s.io/pods", None),
+        ] {
+            assert_eq!(resource_of(key), resource, "{key}");
+            assert!(resource.is_none_or(is_recent), "{key}");
+        }
+        assert!(
+            ![CPU, PODS, STORAGE, APPLICATIONS]
+                .into_iter()
+                .any(is_recent)
+        );
+    }
+
+    #[test]
+    fn services_count_with_their_node_ports_and_claims_with_their_class() {
+        let service = |kind: &str, allocates: bool| {
+            json!({"apiVersion": "v1", "kind": "Service", "spec": {"type": kind,
+                "allocateLoadBalancerNodePorts": allocates, "ports": [{}, {"nodePort": 30001}]}})
+        };
+        let claim = |class: &str| {
+            json!({"metadata": {"name": class},
+                "spec": {"storageClassName": class, "resources": {"requests": {"storage": "1Gi"}}}})
+        };
+        let set = json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": "db"},
+            "spec": {"replicas": 3, "volumeClaimTemplates": [claim("gold"), claim("tin")]}});
+        let kinds = [
+            ("ClusterIP", true),
+            ("NodePort", true),
+            ("LoadBalancer", false),
+        ];
+        let mut manifests = kinds
+            .map(|(kind, allocates)| service(kind, allocates))
+            .to_vec();
+        manifests.push(set);
+        let amounts = app(&manifests).amounts;
+        for (key, used) in [
+            ("services", "3"),
+            ("services.nodeports", "3"),
+            ("services.loadbalancers", "1"),
+            ("persistentvolumeclaims", "6"),
+            (
+                "gold.storageclass.storage.k8s.io/persistentvolumeclaims",
+                "3",
+            ),
+            ("gold.storageclass.storage.k8s.io/requests.storage", "3Gi"),
+        ] {
+            let resource = resource_of(key).unwrap();
+            assert_eq!(quantity(resource, amounts[resource]), used, "{key}");
+        }
+    }
+
+    #[test]
+    fn a_quota_for_limits_needs_them_and_another_config_map_is_no_new_pod() {
+        let quota =
+            |key: &str| limits(&json!({"metadata": {"name": "a"}, "spec": {"hard": {key: 2}}}));
+        let why = |key, old: &Demand, new: &Demand| refusal(&quota(key), &Amounts::new(), old, new);
+        let limited =
+            json!({"resources": {"requests": {"cpu": "100m"}, "limits": {"cpu": "750m"}}});
+        let [requested, limited, neither] =
+            [cpu("1"), limited, json!({})].map(|one| web(3, &json!({"containers": [one]})));
+        let new = |one| why(CPU_LIMIT, &Demand::default(), &app(&[one])).unwrap();
+        assert!(new(requested).ends_with("set resources.limits.cpu"));
+        assert!(new(limited).contains("limits.cpu=2250m"));
+        let both = [neither, json!({"apiVersion": "v1", "kind": "ConfigMap"})];
+        assert_eq!(why(CPU, &app(&both[..1]), &app(&both)), None);
     }
 
     #[test]

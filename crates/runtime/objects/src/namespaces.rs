@@ -15,8 +15,9 @@ use krake_model::plain::app_of;
 use krake_model::{GroupId, Revision, Viewed as _};
 use krake_node_catalog::catalog::{Catalog, put};
 use krake_node_catalog::clock::now;
-use krake_node_catalog::kinds::access::{ROLE_BINDINGS, ROLES};
-use krake_node_catalog::records;
+use krake_node_catalog::kinds::access::{QUOTAS, ROLE_BINDINGS, ROLES};
+use krake_node_catalog::level::Feature;
+use krake_node_catalog::{records, sealed};
 use serde_json::{Value, json};
 use tracing::debug;
 
@@ -144,7 +145,29 @@ fn object(name: &str) -> Value {
     object
 }
 
-/// Removes the deleted namespaces whose plain objects are gone, with their roles and bindings.
+/// Whether the quotas of a namespace go with it. That of a sealed one may be there to shut it out.
+pub(crate) fn takes_quotas(catalog: &Catalog, namespace: &str) -> bool {
+    Feature::QuotaKeys.is_allowed(catalog) && sealed::recorded(catalog, namespace).is_none()
+}
+
+/// The conditions of a deleted namespace that still has plain objects, such as `example`.
+fn conditions(namespace: &Value, example: Option<&str>) -> Value {
+    let since = &namespace["metadata"]["deletionTimestamp"];
+    let remaining = match example {
+        Some(example) => format!("{example} waits for its site, for pods or for a finalizer"),
+        None => "its sites are removing their copies".to_owned(),
+    };
+    json!([
+        {"type": "NamespaceDeletionContentFailure", "status": "False", "reason": "ContentDeleted",
+            "message": "the objects are being deleted, those with pods first",
+            "lastTransitionTime": since},
+        {"type": "NamespaceContentRemaining", "status": "True", "reason": "SomeResourcesRemain",
+            "message": remaining, "lastTransitionTime": since},
+    ])
+}
+
+/// Removes the deleted namespaces whose plain objects are gone, with their roles, bindings and
+/// quotas. The others say what they wait for.
 async fn release(catalog: &Catalog) -> anyhow::Result<()> {
     for (key, mut object, entry) in catalog.read_all(&records::objects("namespaces", "")) {
         let name = records::object_names(&key).1;
@@ -153,19 +176,27 @@ async fn release(catalog: &Catalog) -> anyhow::Result<()> {
         }
         let group = catalog.group_of(&app_of(&name));
         catalog.catch_up_within(&[group], INTERVAL).await?;
+        let unchanged = Expect::Revision(entry.modified);
         if stored::has_any(catalog, &name) {
+            let conditions = conditions(&object, stored::example(catalog, &name).as_deref());
+            if object["status"]["conditions"] != conditions {
+                object["status"]["conditions"] = conditions;
+                let command = vec![put(key, records::write(&object), unchanged)];
+                catalog.propose(GroupId::META, command).await?;
+            }
             continue;
         }
-        let rights = [ROLES, ROLE_BINDINGS].map(|plural| records::object_key(plural, &name, ""));
-        let rights = rights
-            .iter()
-            .flat_map(|prefix| catalog.list(GroupId::META, prefix));
+        complete(&mut object);
+        let quotas = takes_quotas(catalog, &name).then_some(QUOTAS);
+        let plurals = [ROLES, ROLE_BINDINGS].into_iter().chain(quotas);
+        let rights = plurals.flat_map(|plural| {
+            catalog.list(GroupId::META, &records::object_key(plural, &name, ""))
+        });
         let delete = |key, expect| Operation::Delete { key, expect };
         let mut operations = Vec::from_iter(rights.map(|(key, _)| delete(key, Expect::Any)));
         if let Some(finalizers) = object["metadata"]["finalizers"].as_array_mut() {
             finalizers.retain(|finalizer| finalizer != FINALIZER);
         }
-        let unchanged = Expect::Revision(entry.modified);
         operations.push(match object["metadata"]["finalizers"] == json!([]) {
             true => delete(key, unchanged),
             false => put(key, records::write(&object), unchanged),

@@ -5,16 +5,20 @@
 //! shard, and the application's write replaces exactly that revision. So once the fence has another
 //! one, the claim is settled: the application is stored and counts itself, or it can never be
 //! stored. Any node ends a claim that is not used by writing the fence. No clock is involved.
+//!
+//! A plain object that raises a limited count does the same, in the name of the Application
+//! `objects`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use krake_access::quota::{self, Amounts, Demand, Limit};
+use krake_access::quota::{self, Amounts, Demand, Limit, objects};
 use krake_access::scaling::Scaling;
 use krake_consensus::{Entry, Expect, Operation, ProposeError, ReadError};
 use krake_model::condition::Reason;
-use krake_model::{AppKey, Revision, Viewed as _};
+use krake_model::plain::{self, APP};
+use krake_model::{AppKey, GroupId, Revision, Viewed as _};
 use krake_node_catalog::catalog::{self, Catalog, put};
 use krake_node_catalog::custom;
 use krake_node_catalog::kinds::access::QUOTAS;
@@ -25,6 +29,8 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use tokio::time::Instant;
+
+use crate::plain::stored;
 
 /// How long a write waits for claims that are in its way, before it ends them.
 const CLAIM_TIME: Duration = Duration::from_secs(1);
@@ -147,9 +153,9 @@ impl Usage {
         &self,
         limits: &[Limit],
         (name, old): (&str, &Self),
-        (demands, claims): (&Demands, &[Claim]),
+        (taken, claims): (&Taken, &[Claim]),
     ) -> Option<String> {
-        let others = others(demands, claims, name);
+        let (others, demands) = (taken.of_others(claims, name), &taken.demands);
         quota::refusal(limits, &others, &old.demand, &self.demand).or_else(|| {
             let limit = limits
                 .iter()
@@ -163,18 +169,47 @@ impl Usage {
     }
 }
 
-/// What all applications but one take. One with a claim counts with the larger amounts.
-fn others(demands: &Demands, claims: &[Claim], but: &str) -> Amounts {
-    let stored = demands.iter().map(|(app, (_, usage))| (app, &usage.held));
-    let mut each = BTreeMap::<&String, Amounts>::new();
-    for (app, amounts) in stored.chain(claims.iter().map(|one| (&one.app, &one.amounts))) {
-        quota::combine(each.entry(app).or_default(), amounts, u64::max);
+/// What a namespace has stored.
+struct Taken {
+    demands: Arc<Demands>,
+    /// The counts of its plain objects, as far as its quotas limit them.
+    plain: Amounts,
+}
+
+impl Taken {
+    /// What all applications but one take. One with a claim counts with the larger amounts.
+    fn of_others(&self, claims: &[Claim], but: &str) -> Amounts {
+        let stored = self
+            .demands
+            .iter()
+            .map(|(app, (_, usage))| (&**app, &usage.held));
+        let claimed = claims.iter().map(|one| (&*one.app, &one.amounts));
+        let mut each = BTreeMap::<&str, Amounts>::new();
+        for (app, amounts) in stored.chain(claimed).chain([(APP, &self.plain)]) {
+            quota::combine(each.entry(app).or_default(), amounts, u64::max);
+        }
+        let mut sum = Amounts::new();
+        for (_, amounts) in each.iter().filter(|(app, _)| **app != but) {
+            quota::combine(&mut sum, amounts, u64::saturating_add);
+        }
+        sum
     }
-    let mut sum = Amounts::new();
-    for (_, amounts) in each.iter().filter(|(app, _)| **app != but) {
-        quota::combine(&mut sum, amounts, u64::saturating_add);
+
+    /// Why a plain object may not add these counts. Claims of other plain objects do not count:
+    /// they have the same fence, so only one of the writes succeeds.
+    fn count_refusal(&self, limits: &[Limit], claims: &[Claim], more: &Amounts) -> Option<String> {
+        let mut used = self.of_others(claims, APP);
+        quota::combine(&mut used, &self.plain, u64::saturating_add);
+        quota::count_refusal(limits, &used, more)
     }
-    sum
+}
+
+/// A write that needs a claim.
+enum Growth<'a> {
+    /// An application that replaces a revision, or is new.
+    Application(&'a Usage, Option<Revision>),
+    /// A plain object with its key.
+    Object(&'a str, &'a Value),
 }
 
 impl Quotas {
@@ -245,17 +280,80 @@ impl Quotas {
         demands
     }
 
+    fn taken(&self, namespace: &str, limits: &[Limit]) -> Taken {
+        let is_limited = |resource: &String| limits.iter().any(|one| one.resource == *resource);
+        let has_counts = limits.iter().any(|one| objects::is_count(&one.resource));
+        let mut plain = Amounts::new();
+        let mut add = |counts: &Amounts| quota::combine(&mut plain, counts, u64::saturating_add);
+        for kind in plain::KINDS
+            .iter()
+            .filter(|kind| has_counts && kind.is_written)
+        {
+            let prefix = records::objects(kind.plural, namespace);
+            let each = objects::counts_of_kind(kind);
+            // Only the counts of a Service depend on its spec, so the others are not parsed.
+            if kind.kind == "Service" {
+                for (_, service, _) in self.catalog.read_all(&prefix) {
+                    add(&objects::counts(&service));
+                }
+            } else if each.keys().any(is_limited) {
+                self.catalog
+                    .entries(&prefix)
+                    .iter()
+                    .for_each(|_| add(&each));
+            }
+        }
+        Taken {
+            demands: self.demands(namespace),
+            plain,
+        }
+    }
+
+    /// The number of a namespace's quotas, as an amount.
+    fn own_count(&self, namespace: &str) -> Amounts {
+        let count = self
+            .catalog
+            .entries(&records::objects(QUOTAS, namespace))
+            .len();
+        Amounts::from([(objects::QUOTAS.to_owned(), count as u64)])
+    }
+
+    /// Why a namespace may not get another ResourceQuota.
+    pub fn refusal_of_quota(&self, namespace: &str) -> Option<String> {
+        let one = Amounts::from([(objects::QUOTAS.to_owned(), 1)]);
+        quota::count_refusal(&self.limits(namespace), &self.own_count(namespace), &one)
+    }
+
+    /// The plain claims of a namespace without pods, which its Application does not have yet.
+    fn waiting_claims(&self, namespace: &str) -> Amounts {
+        let claims = self
+            .catalog
+            .read_all(&records::objects(objects::CLAIMS, namespace));
+        let claims = Vec::from_iter(claims.into_iter().map(|(_, claim, _)| claim));
+        let has_sent = || {
+            stored::application(&self.catalog, namespace)
+                .is_some_and(|application| !application.manifests().is_empty())
+        };
+        match claims.is_empty() || has_sent() {
+            true => Amounts::new(),
+            false => objects::of_claims(&claims, |_| 0),
+        }
+    }
+
     /// The `status` of a ResourceQuota.
     pub fn status(&self, object: &Value) -> Value {
-        let namespace = object.view().namespace();
-        let all = others(&self.demands(namespace), &[], "");
+        let (namespace, limits) = (object.view().namespace(), self.limits_of(object));
+        let mut all = self.taken(namespace, &limits).of_others(&[], "");
+        for more in [self.own_count(namespace), self.waiting_claims(namespace)] {
+            quota::combine(&mut all, &more, u64::saturating_add);
+        }
         let (mut hard, mut used) = (Map::new(), Map::new());
         for Limit {
             key,
             resource,
             most,
             ..
-        } in self.limits_of(object)
+        } in limits
         {
             let amount = all.get(&resource).copied().unwrap_or(0);
             hard.insert(key.clone(), quota::quantity(&resource, most).into());
@@ -267,10 +365,36 @@ impl Quotas {
     /// Why an application would be refused now, as far as this node knows. For dry runs.
     pub fn refusal(&self, app: &AppKey, object: &Value) -> Option<String> {
         let limits = Some(self.limits(&app.namespace)).filter(|limits| !limits.is_empty())?;
-        let demands = self.demands(&app.namespace);
-        let old = demands.get(&app.name).cloned().map(|(_, old)| old);
+        let taken = self.taken(&app.namespace, &limits);
+        let old = taken.demands.get(&app.name).cloned().map(|(_, old)| old);
         let old = old.unwrap_or_default();
-        Usage::of(object).refusal(&limits, (&app.name, &old), (&demands, &[]))
+        Usage::of(object).refusal(&limits, (&app.name, &old), (&taken, &[]))
+    }
+
+    /// What a plain object adds to the limited counts, beyond the one that is stored under its key.
+    fn added(&self, limits: &[Limit], key: &str, object: &Value) -> Amounts {
+        let mut more = objects::counts(object);
+        more.retain(|resource, _| limits.iter().any(|one| one.resource == *resource));
+        if !more.is_empty() {
+            let group = self
+                .catalog
+                .group_of(&plain::app_of(object.view().namespace()));
+            let old = self
+                .catalog
+                .read(&Key::<Value>::new(Home::Group(group), key));
+            let old = old.map(|(old, _)| objects::counts(&old));
+            quota::combine(&mut more, &old.unwrap_or_default(), u64::saturating_sub);
+            more.retain(|_, amount| *amount > 0);
+        }
+        more
+    }
+
+    /// Why the counts would refuse a plain object now, as far as this node knows. For dry runs.
+    pub fn count_refusal(&self, key: &str, object: &Value) -> Option<String> {
+        let namespace = object.view().namespace();
+        let limits = self.limits(namespace);
+        let more = Some(self.added(&limits, key, object)).filter(|more| !more.is_empty())?;
+        (self.taken(namespace, &limits)).count_refusal(&limits, &[], &more)
     }
 
     /// Why a new application would be refused even if the namespace had no other.
@@ -304,11 +428,11 @@ impl Quotas {
         new: &Value,
     ) -> Option<String> {
         let limits = Some(self.limits(&app.namespace)).filter(|limits| !limits.is_empty())?;
-        let (demands, old) = (self.demands(&app.namespace), old.map(Usage::of));
+        let (taken, old) = (self.taken(&app.namespace, &limits), old.map(Usage::of));
         Usage::of(new).refusal(
             &limits,
             (&app.name, &old.unwrap_or_default()),
-            (&demands, &[]),
+            (&taken, &[]),
         )
     }
 
@@ -342,13 +466,42 @@ impl Quotas {
         if stored.is_some_and(|old| !new.grows(&limits, &Usage::of(&old))) {
             return Ok(None);
         }
+        let growth = Growth::Application(&new, replaces);
+        self.permit(app, &growth, deadline).await.map(Some)
+    }
+
+    /// The same for any other object. Only a plain one that raises a limited count needs a claim.
+    ///
+    /// # Errors
+    /// Why it may not be stored.
+    pub async fn claim_count(
+        &self,
+        key: &str,
+        object: &Value,
+        deadline: Instant,
+    ) -> Result<Option<Permit>, Denial> {
+        let namespace = object.view().namespace();
+        if !records::is_written(key) || self.added(&self.limits(namespace), key, object).is_empty()
+        {
+            return Ok(None);
+        }
+        let (app, growth) = (plain::app_of(namespace), Growth::Object(key, object));
+        self.permit(&app, &growth, deadline).await.map(Some)
+    }
+
+    async fn permit(
+        &self,
+        app: &AppKey,
+        growth: &Growth<'_>,
+        deadline: Instant,
+    ) -> Result<Permit, Denial> {
         let turn = self.turns.take(app.namespace.clone(), deadline).await;
         let turn = turn.ok_or(Denial::Busy)?;
         let patient_until = Instant::now() + CLAIM_TIME;
         while Instant::now() < deadline {
             let is_patient = Instant::now() < patient_until;
-            if let Some(fence) = self.try_claim(app, &new, replaces, is_patient).await? {
-                return Ok(Some(Permit { fence, _turn: turn }));
+            if let Some(fence) = self.try_claim(app, growth, is_patient).await? {
+                return Ok(Permit { fence, _turn: turn });
             }
             tokio::time::sleep(Duration::from_millis(rand::random_range(0..PAUSE_MAX))).await;
         }
@@ -359,8 +512,7 @@ impl Quotas {
     async fn try_claim(
         &self,
         app: &AppKey,
-        new: &Usage,
-        replaces: Option<Revision>,
+        growth: &Growth<'_>,
         is_patient: bool,
     ) -> Result<Option<Operation>, Denial> {
         let (catalog, namespace) = (&self.catalog, app.namespace.as_str());
@@ -377,27 +529,39 @@ impl Quotas {
         catalog.catch_up(&groups).await.map_err(Denial::Unread)?;
         claims.retain(|claim| self.fence_of(namespace, &claim.app) == claim.fence);
         let own = self.fence_of(namespace, &app.name);
-        let (demands, limits) = (self.demands(namespace), self.limits(namespace));
-        let (actual, old) = demands.get(&app.name).cloned().unzip();
-        if actual != replaces {
-            let key = app.to_string();
-            return Err(Denial::Unwritten(ProposeError::Conflict { key, actual }));
-        }
-        let old = old.unwrap_or_default();
-        let refusal = |claims| new.refusal(&limits, (&app.name, &old), (&demands, claims));
-        if let Some(why) = refusal(&[]) {
+        let limits = self.limits(namespace);
+        let taken = self.taken(namespace, &limits);
+        let (amounts, [by_stored, by_claims]) = match *growth {
+            Growth::Application(new, replaces) => {
+                let (actual, old) = taken.demands.get(&app.name).cloned().unzip();
+                if actual != replaces {
+                    let key = app.to_string();
+                    return Err(Denial::Unwritten(ProposeError::Conflict { key, actual }));
+                }
+                let old = old.unwrap_or_default();
+                let refusal = |claims| new.refusal(&limits, (&app.name, &old), (&taken, claims));
+                (new.demand.amounts.clone(), [&[], &claims[..]].map(refusal))
+            }
+            Growth::Object(key, object) => {
+                let (more, mut all) = (self.added(&limits, key, object), taken.plain.clone());
+                quota::combine(&mut all, &more, u64::saturating_add);
+                let refusal = |claims| taken.count_refusal(&limits, claims, &more);
+                (all, [&[], &claims[..]].map(refusal))
+            }
+        };
+        if let Some(why) = by_stored {
             return Err(Denial::Exceeded(why));
         }
-        if claims.len() >= CLAIMS_MAX || refusal(&claims).is_some() {
+        if claims.len() >= CLAIMS_MAX || by_claims.is_some() {
             for claim in claims.iter().filter(|_| !is_patient) {
-                let app = AppKey::new(namespace, &claim.app);
-                self.end(&app, fence(namespace, claim.fence)).await;
+                let group = catalog.group_of(&AppKey::new(namespace, &claim.app));
+                self.end(group, fence(namespace, claim.fence)).await;
             }
             return Ok(None);
         }
         claims.push(Claim {
             app: app.name.clone(),
-            amounts: new.demand.amounts.clone(),
+            amounts,
             fence: own,
         });
         let command = vec![key.put(&claims, expecting(revision))];
@@ -409,8 +573,8 @@ impl Quotas {
     }
 
     /// Ends a claim that will not be used. If this fails, the next write that it hinders ends it.
-    pub async fn end(&self, app: &AppKey, fence: Operation) {
-        let (group, command) = (self.catalog.group_of(app), vec![fence]);
+    pub async fn end(&self, group: GroupId, fence: Operation) {
+        let command = vec![fence];
         let _ = self
             .catalog
             .propose_within(group, command, CLAIM_TIME)
@@ -421,7 +585,6 @@ impl Quotas {
 #[cfg(test)]
 mod tests {
     use krake_fixtures::alone;
-    use krake_model::GroupId;
     use krake_node_catalog::catalog::PATIENCE;
 
     use super::*;

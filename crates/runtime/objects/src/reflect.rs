@@ -30,13 +30,13 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
-use crate::plain::jobs;
+use crate::plain::{collector, jobs};
 
 /// The pause after a namespace was written, so that the changes of a rollout share writes.
 const WRITE_PAUSE: Duration = Duration::from_secs(1);
 /// The pause after a reconciliation that has written nothing.
 const IDLE_PAUSE: Duration = Duration::from_millis(100);
-/// The most operations in one command.
+/// The most operations in one command, without the records of removals.
 const OPERATIONS_MAX: usize = 100;
 /// A command takes no further object once it has this many bytes.
 const COMMAND_BYTES: usize = 512 * 1024;
@@ -211,6 +211,7 @@ impl Reconciler for Reflector {
         };
         let (catalog, mut failed) = (&self.catalog, None);
         for (is_new, command) in commands(operations) {
+            let command = collector::with_records(catalog, group, command);
             // A full shard still takes a status, but no further objects.
             let written = match is_new {
                 true if krake_node_catalog::shares::refusal(&self.catalog, group, namespace)

@@ -41,6 +41,7 @@ use tokio::time::Instant;
 
 use self::ahead::Ahead;
 use self::follow::follow;
+use crate::plain::collector;
 use crate::quota::{Denial, Quotas};
 
 pub use self::room::Writer;
@@ -540,7 +541,7 @@ impl CatalogStore {
     }
 
     /// Writes an object that replaces a revision, or is new. It must keep the share of its
-    /// namespace, and an application also its quotas.
+    /// namespace, and its quotas.
     pub async fn put(
         &self,
         writer: (&Kind, Writer),
@@ -590,18 +591,18 @@ impl CatalogStore {
         let error = loop {
             let permit = match &*resource(kind) {
                 "applications" => self.quotas.claim(&app, &object, replaces, deadline).await,
-                _ => Ok(None),
+                _ => self.quotas.claim_count(&key, &object, deadline).await,
             };
             let permit = match permit {
                 Ok(permit) => permit,
                 Err(Denial::Unwritten(error)) => break error,
                 Err(Denial::Unread(error)) => return Err(read_error(&error)),
                 Err(Denial::Exceeded(why)) => {
-                    let text = format!("applications {name:?} is forbidden: {why}");
+                    let text = format!("{} {name:?} is forbidden: {why}", kind.plural);
                     return Err(ApiError::forbidden(text).about(&kind.group, &kind.plural, &name));
                 }
                 Err(Denial::Busy) => {
-                    let text = "many applications of this namespace wait for its quota; try again";
+                    let text = "many writes of this namespace wait for its quota; try again";
                     return Err(ApiError::unavailable(text));
                 }
             };
@@ -622,7 +623,7 @@ impl CatalogStore {
                     if failed != key && !failed.starts_with(records::WHOLES) => {}
                 (Err(error), None) => break error,
                 (Err(error), Some(permit)) => {
-                    self.quotas.end(&app, permit.fence).await;
+                    self.quotas.end(group, permit.fence).await;
                     break error;
                 }
             }
@@ -862,11 +863,16 @@ impl Store for CatalogStore {
         expected: u64,
     ) -> Result<u64, ApiError> {
         let group = self.group(kind, namespace, name);
+        if is_plain(kind) && self.catalog.revision(group).number() < expected {
+            // The record of the removal needs the UID, which this replica may not have yet.
+            self.freshen(&[group], Freshness::Latest).await?;
+        }
         let operation = Operation::Delete {
             key: records::object_key(&resource(kind), namespace.unwrap_or_default(), name),
             expect: Expect::Revision(Revision::from_number(expected)),
         };
-        match self.propose(group, name, vec![operation], true).await {
+        let command = collector::with_records(&self.catalog, group, vec![operation]);
+        match self.propose(group, name, command, true).await {
             Ok(revision) => Ok(revision.number()),
             Err(ProposeError::Conflict { actual: None, .. }) => {
                 Err(ApiError::not_found(&kind.group, &kind.plural, name))

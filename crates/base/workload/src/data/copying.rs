@@ -96,8 +96,17 @@ fn requested_by(claim: &Value) -> u64 {
 /// The bytes that the claims of these manifests request at one site. `replicas` gives the number of
 /// pods of a StatefulSet.
 pub fn requested_bytes(manifests: &[Value], replicas: impl Fn(&Value) -> u64) -> u64 {
+    let claims = requested_claims(manifests, replicas).into_iter();
+    claims.fold(0, |sum, (.., bytes)| sum.saturating_add(bytes))
+}
+
+/// Each claim or template of these manifests, with the number of its claims and all their bytes.
+pub fn requested_claims(
+    manifests: &[Value],
+    replicas: impl Fn(&Value) -> u64,
+) -> Vec<(&Value, u64, u64)> {
     let declared = Claims::of(manifests).declared;
-    let mut bytes = 0_u64;
+    let mut claims = Vec::new();
     for manifest in manifests {
         let mut templates = templates_of(manifest).filter(|_| manifest["kind"] == "StatefulSet");
         for claim in claims_in(manifest) {
@@ -114,10 +123,10 @@ pub fn requested_bytes(manifests: &[Value], replicas: impl Fn(&Value) -> u64) ->
                 };
                 all - declared.iter().filter(is_used).count() as u64
             });
-            bytes = bytes.saturating_add(requested_by(claim).saturating_mul(count));
+            claims.push((claim, count, requested_by(claim).saturating_mul(count)));
         }
     }
-    bytes
+    claims
 }
 
 #[cfg(test)]

@@ -160,9 +160,14 @@ fn binding(base: Kind) -> Kind {
 fn quota() -> Kind {
     let hard = json!({"type": "object", "additionalProperties": {"x-kubernetes-int-or-string": true},
         "description": "The most that all applications of the namespace may request, at all sites together."});
+    // Admission refuses them. As unknown fields they would be dropped, and the quota would limit
+    // more than its author has meant.
+    let unscoped = "Must be empty: the federation has no scopes.";
+    let spec = json!({"hard": hard, "scopeSelector": free(unscoped),
+        "scopes": {"type": "array", "items": {"type": "string"}, "description": unscoped}});
     let schema = object(
         "Limits of a namespace over the whole federation.",
-        &json!({"spec": object("The limits.", &json!({"hard": hard})), "status": free("The limits, and what is used.")}),
+        &json!({"spec": object("The limits.", &spec), "status": free("The limits, and what is used.")}),
     );
     let used = |quota: &Value| {
         let hard = quota["status"]["hard"].as_object().into_iter().flatten();

@@ -1,19 +1,25 @@
 //! Checks deletions, and says what they wait for.
 
+use krake_access::rbac::Wanted;
 use krake_kube_api::service::OF_COLLECTION;
 use krake_kube_api::{ApiError, Hold, Kind};
 use krake_kube_kinds::object::name;
+use krake_model::Viewed as _;
 use krake_model::command::Action;
 use krake_model::keys::{FINALIZER, FORCED, MEMBER_FINALIZER};
 use krake_model::kinds::{Storage, stored_as};
 use krake_model::plain::{APP, app_of};
 use krake_node_catalog::catalog::Catalog;
-use krake_node_catalog::kinds::access::{ROLE_BINDINGS, ROLES};
+use krake_node_catalog::kinds::access::{QUOTAS, ROLE_BINDINGS, ROLES};
+use krake_node_catalog::level::Feature;
 use krake_node_catalog::{records, volumes};
+use krake_plain::garbage::{self, ORPHAN};
 use krake_plain::rights::is_for_accounts;
 use serde_json::Value;
 
 use super::{Checks, Class, forbid, frozen, metrics, namespaces, plain, rbac, transfers};
+use crate::access::Caller;
+use crate::namespaces::takes_quotas;
 use crate::plain::stored;
 
 fn is_forced(options: &Value) -> bool {
@@ -25,7 +31,7 @@ fn is_forced(options: &Value) -> bool {
 /// # Errors
 /// When the options would leave objects at the sites.
 pub fn hold(class: Class, object: &Value, options: &Value) -> Result<Hold, ApiError> {
-    let orphans = options["propagationPolicy"] == "Orphan" || options["orphanDependents"] == true;
+    let orphans = garbage::asks_to_orphan(options);
     match class {
         Class::Plain | Class::Custom => crate::plain::hold(object, options),
         Class::Application if orphans => Err(ApiError::forbidden(
@@ -102,13 +108,18 @@ impl Checks {
     }
 
     /// The plural of rights that a deleted namespace would leave to the next one of its name. Roles
-    /// and the bindings of ServiceAccounts go with the plain objects.
+    /// and the bindings of ServiceAccounts go with the plain objects. Quotas go with the namespace
+    /// if the caller may delete them.
     fn rights_left(&self, namespace: &str) -> Option<&'static str> {
         let catalog = &self.federation.catalog;
         let has_objects = stored::has_any(catalog, namespace);
+        let deleting = Wanted::new("delete", "", QUOTAS).of(namespace, "");
+        let quotas_go = takes_quotas(catalog, namespace)
+            && Caller::current().is_none_or(|caller| caller.may(&deleting));
         stored_as(Storage::Rights).find(|plural| {
             let all = catalog.read_all(&records::objects(plural, namespace));
             all.iter().any(|(_, object, _)| match *plural {
+                QUOTAS => !quotas_go,
                 ROLES if has_objects => false,
                 ROLE_BINDINGS if has_objects => !is_for_accounts(object),
                 _ => true,
@@ -127,9 +138,31 @@ impl Checks {
         if class == Class::Metric && !is_forced(options) {
             let users = |metric: &str| self.federation.users_of_metric(metric);
             metrics::admit_delete(object, &self.federation.definitions(), users)?;
-        } else if class == Class::Namespace && stored::has_any(self.catalog(), name(object)) {
-            hold.finalizers.push(FINALIZER.to_owned());
+        } else if class == Class::Namespace {
+            let quotas = self
+                .catalog()
+                .entries(&records::objects(QUOTAS, name(object)));
+            if stored::has_any(self.catalog(), name(object)) || !quotas.is_empty() {
+                hold.finalizers.push(FINALIZER.to_owned());
+            }
+        } else if matches!(class, Class::Plain | Class::Custom) && garbage::asks_to_orphan(options)
+        {
+            hold.finalizers.extend(self.orphaning(object)?);
         }
         Ok(hold)
+    }
+
+    /// The finalizer that keeps the dependents of a plain object, if they would go with it.
+    fn orphaning(&self, object: &Value) -> Result<Option<String>, ApiError> {
+        let (catalog, seals) = (self.catalog(), &self.federation.seals);
+        let collects = Feature::GarbageCollection.is_allowed(catalog)
+            && seals.holders(catalog, object.view().namespace()).is_none();
+        if collects && object.view().is_deleted() && !garbage::is_orphaning(object) {
+            return Err(ApiError::forbidden(format!(
+                "{} is already being deleted with its dependents: to keep one, remove its ownerReferences",
+                krake_workload::title(object)
+            )));
+        }
+        Ok(collects.then(|| ORPHAN.to_owned()))
     }
 }

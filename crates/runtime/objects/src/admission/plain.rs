@@ -104,6 +104,17 @@ pub(super) fn about_object(cause: Cause) -> Cause {
     }
 }
 
+/// Gives a Pod the grace period of a cluster, which clients read without a check. A stored Pod
+/// without one stays as it is, because another manifest would run again.
+fn default_grace(old: Option<&Value>, pod: &mut Value) {
+    const FIELD: &str = "terminationGracePeriodSeconds";
+    if old.is_none_or(|old| !old["spec"][FIELD].is_null())
+        && let Some(Value::Object(spec)) = pod.get_mut("spec")
+    {
+        spec.entry(FIELD).or_insert(30.into());
+    }
+}
+
 /// Checks and completes a plain object.
 pub(super) fn schema(catalog: &Catalog, write: &mut Write<'_>) -> Result<(), ApiError> {
     if write.class() == Class::Plain {
@@ -114,6 +125,9 @@ pub(super) fn schema(catalog: &Catalog, write: &mut Write<'_>) -> Result<(), Api
     }
     if write.class() == Class::Plain {
         krake_kube_kinds::admit(write.kind, write.old, write.object)?;
+    }
+    if write.class() == Class::Plain && write.kind.kind == "Pod" {
+        default_grace(write.old, write.object);
     }
     keep_annotations(&OURS, write.old, write.object);
     if write.is_job() {

@@ -19,7 +19,7 @@ use krake_workload::shipped::{has_ended, manifest_of, origin};
 use krake_workload::title;
 use serde_json::{Value, json};
 
-use super::Write;
+use super::{Mode, Write};
 use crate::admission::contents;
 use crate::plain::{jobs, stored};
 use crate::quota::Quotas;
@@ -83,6 +83,9 @@ pub(super) async fn check(
         let text = format!("{} {name:?} is forbidden: {why}", kind.plural);
         Err(ApiError::forbidden(text).about(&kind.group, &kind.plural, name))
     };
+    if has_quota && write.mode != Mode::Store {
+        quotas.count_refusal(&key, object).map_or(Ok(()), refuse)?;
+    }
     let entry = write
         .is_job()
         .then(|| catalog.get(catalog.group_of(&app), &key))

@@ -237,12 +237,23 @@ fn check_binding(namespace: &str, object: &Value, old: Option<&Value>) -> Result
 }
 
 fn check_quota(object: &Value) -> Result<(), Cause> {
+    let spec = &object["spec"];
+    let selected = list(&spec["scopeSelector"], "matchExpressions");
+    for (field, scopes) in [
+        ("scopes", list(spec, "scopes")),
+        ("scopeSelector", selected),
+    ] {
+        if !scopes.is_empty() {
+            let why = "must be empty: a quota of the federation counts all pods of its namespace";
+            return Err(Cause::new(format!("spec.{field}"), why));
+        }
+    }
     for (key, quantity) in object["spec"]["hard"].as_object().into_iter().flatten() {
         let problem = match quota::resource_of(key) {
             Some(resource) if quota::amount(resource, quantity).is_some() => continue,
             Some(_) => format!("{quantity} is not a quantity, such as 8, 500m or 64Gi"),
             None => format!(
-                "is not counted by the federation: write requests.cpu, requests.memory, requests.storage, requests.nvidia.com/gpu or the like, pods, {}, or count/PLURAL.GROUP for a custom kind",
+                "is not counted by the federation: write requests.cpu, limits.memory, requests.storage, requests.nvidia.com/gpu or the like, pods, services, {}, or count/PLURAL.GROUP for a kind of plain objects",
                 quota::APPLICATIONS
             ),
         };
@@ -350,6 +361,9 @@ impl Checks {
                 old.join(", ")
             )));
         }
+        if write.kind.plural == QUOTAS {
+            self.quota_level(write).await?;
+        }
         let feature = Feature::ServiceAccounts;
         let is_early = write.kind.plural == ROLE_BINDINGS
             && is_for_accounts(write.object)
@@ -358,6 +372,21 @@ impl Checks {
             is_early
                 .then(|| Cause::new("subjects", format!("a ServiceAccount {}", feature.needs()))),
         )
+    }
+
+    /// Refuses the keys of a quota that an older node would ignore.
+    async fn quota_level(&self, write: &Write<'_>) -> Result<(), ApiError> {
+        let (feature, mut limits) = (Feature::QuotaKeys, quota::limits(write.object));
+        limits.retain(|limit| quota::is_recent(&limit.resource));
+        if !limits.is_empty() && !feature.is_allowed(self.catalog()) {
+            // The level may have risen a moment ago.
+            self.catch_up(&[GroupId::META]).await?;
+        }
+        let early = limits
+            .iter()
+            .filter(|_| !feature.is_allowed(self.catalog()));
+        let fields = early.map(|one| format!("spec.hard[{}]", one.key.escape_debug()));
+        write.refuse(fields.map(|field| Cause::new(field, feature.needs())))
     }
 
     pub(super) async fn access_contents(&self, write: &Write<'_>) -> Result<(), ApiError> {
@@ -391,6 +420,9 @@ impl Checks {
         let plural = &write.kind.plural;
         let prefix = format!("{plural}/{}/", write.namespace());
         let count = || self.catalog().list(GroupId::META, &prefix).len();
+        if plural == QUOTAS && write.old.is_none() {
+            forbid(self.store.quotas.refusal_of_quota(write.namespace()))?;
+        }
         let is_full = write.kind.namespaced && write.old.is_none() && count() >= OF_NAMESPACE_MAX;
         forbid(is_full.then(|| format!("a namespace has at most {OF_NAMESPACE_MAX} {plural}")))
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use krake_consensus::{Batch, Change, Entry, Expect, Operation};
 use krake_kube_api::store::revision_of;
-use krake_kube_api::{ApiError, Kind, marked};
+use krake_kube_api::{ApiError, Kind};
 use krake_model::condition::EventReason;
 use krake_model::decision::Outcome;
 use krake_model::keys::{CHANGED_BY, FINALIZER, OPTIONAL};
@@ -36,7 +36,7 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::choosing::{self, Arrivals};
-use super::{dispatcher, jobs, sealed, stored};
+use super::{collector, deletion, dispatcher, jobs, removal, sealed, stored};
 use crate::store::restored::why_unverified;
 use crate::store::{CatalogStore, Writer};
 
@@ -46,8 +46,6 @@ pub(super) const QUIET: Duration = Duration::from_millis(500);
 const WAIT_MAX: Duration = Duration::from_secs(2);
 /// The number of objects of a namespace that its Jobs leave free for others.
 const FREE_OF_JOBS: usize = 50;
-/// Objects that one command deletes.
-const DELETED_MAX: usize = 20;
 /// The user in the history of the Application.
 const USER: &str = "krake:composer";
 
@@ -64,7 +62,7 @@ struct Composer {
     queue: Queue<String>,
 }
 
-/// Starts the controller, and the one for Jobs that are placed by themselves.
+/// Starts the controller, the one for Jobs that are placed by themselves, and the collector.
 pub fn start(federation: &Federation, store: &Arc<CatalogStore>) {
     let composer = Arc::new(Composer {
         catalog: federation.catalog.clone(),
@@ -76,6 +74,7 @@ pub fn start(federation: &Federation, store: &Arc<CatalogStore>) {
     });
     controller::start(&federation.catalog, &composer);
     dispatcher::start(federation, store);
+    collector::start(federation);
 }
 
 /// Whether a change of a plain object is more than a new status.
@@ -267,7 +266,10 @@ impl Composer {
         };
         if contents.is_deleted {
             let objects = entries.iter().zip(&contents.objects);
-            let living = objects.filter(|(_, object)| !object.view().is_deleted());
+            // No holder signs the steps in between, so a sealed namespace goes as a whole.
+            let is_sealed = self.seals.holders(catalog, namespace).is_some();
+            let goes_now = compose::goes_now(if is_sealed { &[] } else { &contents.objects });
+            let living = objects.filter(|(_, object)| goes_now(object));
             let deletions = living.map(|(stored, object)| deletion(stored, object));
             let mut deletions = deletions.collect::<Result<Vec<_>, _>>()?;
             deletions.extend(sealed::rights(catalog, namespace).iter().map(removal));
@@ -400,12 +402,7 @@ impl Composer {
     }
 
     async fn propose(&self, namespace: &str, operations: &[Operation]) -> anyhow::Result<()> {
-        let group = self.catalog.group_of(&app_of(namespace));
-        for some in operations.chunks(DELETED_MAX) {
-            let command = some.to_vec();
-            self.catalog.propose(group, command).await?;
-        }
-        Ok(())
+        super::propose(&self.catalog, namespace, operations).await
     }
 }
 
@@ -457,21 +454,4 @@ fn mark_optional(catalog: &Catalog, entries: &[(String, Entry)], objects: &mut [
             object["metadata"]["annotations"][OPTIONAL] = "true".into();
         }
     }
-}
-
-fn removal((key, entry): &(String, Entry)) -> Operation {
-    Operation::Delete {
-        key: key.clone(),
-        expect: Expect::Revision(entry.modified),
-    }
-}
-
-/// Deletes a plain object as a client would.
-fn deletion(stored: &(String, Entry), object: &Value) -> Result<Operation, ApiError> {
-    let hold = super::hold(object, &Value::Null)?;
-    if hold.finalizers.is_empty() && krake_kube_api::finalizers(object).is_empty() {
-        return Ok(removal(stored));
-    }
-    let marked = records::write(&marked(object, &hold, jiff::Timestamp::now()));
-    Ok(put(&stored.0, marked, Expect::Revision(stored.1.modified)))
 }

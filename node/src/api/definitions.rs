@@ -25,7 +25,8 @@ use krake_node_catalog::kinds::plain::{OF_CLUSTER, OF_DEFINITION};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use self::helm::{RELEASE_NAME, Runs, is_helm};
+pub(super) use self::helm::is_helm;
+use self::helm::{RELEASE_NAME, Runs};
 use super::guard::{Admitted, refusal};
 use super::{ApiParts, Shared};
 

@@ -1,5 +1,7 @@
 //! The one place where requests are admitted: who asks, whether it may, and the audit record.
 
+mod namespaces;
+
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -330,6 +332,9 @@ pub(super) async fn admit(
         asked,
         audit,
     });
+    if let Some(response) = namespaces::answer(&admitted, &mut request).await {
+        return response;
+    }
     let response = match allow(&admitted, &mut request) {
         Ok(()) => next.run(request).await,
         Err(error) => refuse(uri.path(), error),

@@ -30,7 +30,7 @@ const KEPT_MAX: usize = 4096;
 const NAME_BYTES_MAX: usize = 63;
 
 /// Whether Helm makes a request.
-pub(super) fn is_helm(request: &Request) -> bool {
+pub(in crate::api) fn is_helm(request: &Request) -> bool {
     let agent = request.headers().get(header::USER_AGENT);
     agent.is_some_and(|agent| agent.as_bytes().starts_with(b"Helm/"))
 }

@@ -5,6 +5,7 @@ mod apart;
 mod custom;
 mod dashboard;
 mod operators;
+mod owners;
 mod plain;
 mod requests;
 mod rights;

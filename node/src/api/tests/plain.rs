@@ -196,3 +196,80 @@ async fn a_quota_counts_the_pods_of_a_plain_object_at_all_its_sites() {
     node.refuses(Method::POST, DEPLOYMENTS, &web, "pods=4")
         .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_quota_counts_plain_objects_and_manifests_also_when_they_come_at_once() {
+    let node = Node::with_plain_objects().await;
+    let (quotas, maps) = (
+        format!("{CORE}/resourcequotas"),
+        format!("{CORE}/configmaps"),
+    );
+    let hard = json!({"configmaps": "3", "services.nodeports": "1", "resourcequotas": "1",
+        "persistentvolumeclaims": "1"});
+    let quota = |name| core("ResourceQuota", name, "spec", &json!({"hard": hard}));
+    node.set_level(4).await;
+    node.refuses(Method::POST, &quotas, &quota("few"), "needs level 5")
+        .await;
+    node.set_level(5).await;
+    let mut scoped = quota("few");
+    scoped["spec"]["scopes"] = json!(["BestEffort"]);
+    node.refuses(Method::POST, &quotas, &scoped, "counts all pods")
+        .await;
+    node.create(&quotas, &quota("few")).await;
+    node.refuses(Method::POST, &quotas, &quota("more"), "resourcequotas=1")
+        .await;
+
+    let map = |name: &str| core("ConfigMap", name, "data", &json!({}));
+    let app = |name| {
+        object(
+            "Application",
+            name,
+            &json!({"source": {"manifests": [map(name)]}}),
+        )
+    };
+    node.create(OWN_APPS, &app("first")).await;
+    let all = ["a", "b", "c", "d", "e"].map(map);
+    let writes = all.iter().map(|one| node.ask(Method::POST, &maps, one));
+    let answers = futures::future::join_all(writes).await;
+    let count = |status: u16| answers.iter().filter(|one| one.status == status).count();
+    assert_eq!((count(201), count(403)), (2, 3));
+    node.refuses(Method::POST, OWN_APPS, &app("second"), "exceeded quota")
+        .await;
+    node.refuses(
+        Method::POST,
+        &format!("{maps}?dryRun=All"),
+        &map("f"),
+        "uses 3 of 3",
+    )
+    .await;
+
+    let services = format!("{CORE}/services");
+    let service = |name, kind: &str| {
+        core(
+            "Service",
+            name,
+            "spec",
+            &json!({"type": kind, "ports": [{"port": 80}]}),
+        )
+    };
+    node.create(&services, &service("a", "NodePort")).await;
+    node.create(&services, &service("b", "ClusterIP")).await;
+    let (b, grown) = (format!("{services}/b"), service("b", "LoadBalancer"));
+    node.refuses(Method::PUT, &b, &grown, "services.nodeports=1")
+        .await;
+
+    let claims = format!("{CORE}/persistentvolumeclaims");
+    let spec =
+        json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+    let claim = |name| core("PersistentVolumeClaim", name, "spec", &spec);
+    node.create(&claims, &claim("a")).await;
+    node.refuses(
+        Method::POST,
+        &claims,
+        &claim("b"),
+        "persistentvolumeclaims=2",
+    )
+    .await;
+    let shown = node.get(&format!("{quotas}/few")).await.json();
+    assert_eq!(shown["status"]["used"], hard);
+}

@@ -351,7 +351,7 @@ async fn not_allowed(request: Request) -> Response {
 async fn kinds(
     State(shared): State<ApiState>,
     Extension(admitted): Extension<Arc<Admitted>>,
-    request: Request,
+    mut request: Request,
 ) -> Response {
     let path = request.uri().path();
     if is_ours(path) {
@@ -379,6 +379,10 @@ async fn kinds(
             };
             let answer = call.answer(request).await;
             return answer.unwrap_or_else(|error| refuse("", error));
+        }
+        Some(asked) if asked.group == krake_model::kinds::EVENTS => {
+            dependents::events::rename_fields(&mut request);
+            None
         }
         Some(asked) if asked.resource == "events" => {
             dependents::events::selected(&shared, &admitted, asked).await

@@ -394,7 +394,9 @@ mod tests {
             all.iter().any(|one| one == name || one == "*")
         };
         let kinds = krake_model::plain::KINDS.iter();
-        for kind in kinds.filter(|kind| kind.is_written) {
+        for kind in
+            kinds.filter(|kind| kind.is_written && kind.kind != krake_model::plain::TEMPLATE)
+        {
             for verb in ["get", "list", "watch", "create", "patch", "delete"] {
                 let allows = |rule| {
                     names(rule, "apiGroups", kind.group)

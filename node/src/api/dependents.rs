@@ -76,6 +76,11 @@ fn revision_in(request: &Request) -> Option<u64> {
     revision.filter(|revision| *revision > 0)
 }
 
+fn wants_table(headers: &HeaderMap) -> bool {
+    (headers.get(header::ACCEPT))
+        .is_some_and(|all| all.to_str().is_ok_and(|all| all.contains("as=Table")))
+}
+
 fn with_warnings(mut response: Response, warnings: &[String]) -> Response {
     for warning in warnings {
         let warning = HeaderValue::from_str(&format!("299 - {warning:?}"));
@@ -215,8 +220,7 @@ impl Call<'_> {
 
     /// Whether the catalog has all that a read asks for. It also has each change of such an object.
     async fn is_read_from_catalog(self, headers: &HeaderMap, revision: Option<u64>) -> bool {
-        let is_table = (headers.get(header::ACCEPT))
-            .is_some_and(|all| all.to_str().is_ok_and(|all| all.contains("as=Table")));
+        let is_table = wants_table(headers);
         let (verb, is_stored) = (self.asked.verb.as_str(), self.is_stored().await);
         match revision {
             Some(revision) if !self.mirror.versions.is_of_catalog(revision) => false,

@@ -128,19 +128,23 @@ fn each_conformance_test_passes_at_a_node_or_is_intended_to_fail() {
     let archive = runner.images.join("images.tar");
     net.run(&["import", &archive.to_string_lossy()]);
 
-    let (waiting, changed) = (Mutex::new(cases.iter()), Mutex::new(Vec::new()));
-    let next = || waiting.lock().next();
-    std::thread::scope(|scope| {
-        for _ in 0..AT_ONCE {
-            scope.spawn(|| {
-                while let Some((name, result)) = next() {
-                    if !runner.ends_as_expected(name, result) {
-                        changed.lock().push(format!("{name} => {result}"));
-                    }
+    // These open a shell in a pod that their last step lets go, so they need an idle processor.
+    let (racing, others) = cases
+        .iter()
+        .partition::<Vec<_>, _>(|(name, _)| name.contains("unhealthy"));
+    let changed = Mutex::new(Vec::new());
+    for part in [racing, others] {
+        let waiting = Mutex::new(part.into_iter());
+        let next = || waiting.lock().next();
+        let work = || {
+            while let Some((name, result)) = next() {
+                if !runner.ends_as_expected(name, result) {
+                    changed.lock().push(format!("{name} => {result}"));
                 }
-            });
-        }
-    });
+            }
+        };
+        std::thread::scope(|scope| (0..AT_ONCE).for_each(|_| drop(scope.spawn(work))));
+    }
     let changed = changed.into_inner();
     assert!(
         changed.is_empty(),

@@ -275,6 +275,12 @@ impl Service {
         if let Some(review) = Review::of(&target.kind) {
             return self.review(&parts, &target, &query, body, review).await;
         }
+        if target.subresource == "finalize"
+            && target.kind.plural == "namespaces"
+            && parts.method == Method::PUT
+        {
+            return self.finalize(&parts.headers, target, &query, body).await;
+        }
         if target.subresource == "scale" && target.kind.scales() {
             return self.scale(&parts, &target, &query, body).await;
         }
@@ -308,6 +314,25 @@ impl Service {
             return self.watch(&parts.headers, &target, &query, ends).await;
         }
         self.verb(&parts.method, &parts.headers, target, query, body)
+            .await
+    }
+
+    /// Replaces the finalizers in the spec of a namespace, and nothing else.
+    async fn finalize(
+        self: &Arc<Self>,
+        headers: &HeaderMap,
+        mut target: Target,
+        query: &Query,
+        body: Body,
+    ) -> Result<Response<Body>, ApiError> {
+        let given = parse_body(headers, body).await?;
+        let mut patch = json!({"spec": {"finalizers": given["spec"]["finalizers"]}});
+        if revision_of(&given) > 0 {
+            crate::store::set_revision(&mut patch, revision_of(&given));
+        }
+        target.subresource.clear();
+        let writer = writer(headers, &target, query, "");
+        self.change(headers, &target, query, Change::Merge(patch), &writer)
             .await
     }
 

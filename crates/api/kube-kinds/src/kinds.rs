@@ -24,6 +24,7 @@ const KINDS: &[Row] = &[
     ("v1", "Node", "no", columns::node),
     ("v1", "PersistentVolumeClaim", "pvc", columns::claim),
     ("v1", "Pod", "po", columns::pod),
+    ("v1", "PodTemplate", "", columns::age_only),
     ("v1", "Secret", "", columns::secret),
     ("v1", "Service", "svc", columns::service),
     ("v1", "ServiceAccount", "sa", columns::age_only),

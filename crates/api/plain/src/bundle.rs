@@ -24,6 +24,7 @@ pub fn is_release(object: &Value) -> bool {
 pub fn is_sent(object: &Value) -> bool {
     (!object.view().is_deleted() || is_protected(object))
         && !is_release(object)
+        && object.view().kind() != ("", krake_model::plain::TEMPLATE)
         && !is_apart(object)
         && !is_invalid(object)
 }

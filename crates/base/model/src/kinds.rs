@@ -80,6 +80,9 @@ const fn kind(
     }
 }
 
+/// The API group in which newer clients read events.
+pub const EVENTS: &str = "events.k8s.io";
+
 /// All kinds.
 pub static KINDS: LazyLock<Vec<Descriptor>> = LazyLock::new(|| {
     let plain = plain::KINDS.map(|one| {
@@ -95,7 +98,7 @@ pub static KINDS: LazyLock<Vec<Descriptor>> = LazyLock::new(|| {
 
 /// The kinds that are not those of plain objects.
 #[rustfmt::skip]
-const OWN: [Descriptor; 18] = {
+const OWN: [Descriptor; 19] = {
     use Holder::{Admin, Basic, Edit, FederationAdmin as Top, View};
     use Storage::{Application, Federation, Rights};
     let (metrics, access) = (Some(FORMAT_METRICS), Some(FORMAT_ACCESS));
@@ -111,6 +114,7 @@ const OWN: [Descriptor; 18] = {
         kind((KRAKE, "users"),              Federation,  (Top, Top),     access),
         kind((KRAKE, "issuers"),            Federation,  (Top, Top),     access),
         kind(("", "events"),                Application, (View, Top),    None),
+        kind((EVENTS, "events"),            Application, (View, Top),    None),
         kind(("", "namespaces"),            Federation,  (Top, Top),     None),
         kind(("", "resourcequotas"),        Rights,      (View, Top),    access),
         kind((RBAC, "roles"),               Rights,      (Admin, Admin), access),

@@ -78,12 +78,16 @@ const fn derived(kind: &'static str, plural: &'static str) -> PlainKind {
     }
 }
 
+/// The kind that only clients read, so no site gets it.
+pub const TEMPLATE: &str = "PodTemplate";
+
 /// All kinds of plain objects. Roles and their bindings are stored with the federation's rights.
 #[rustfmt::skip]
-pub const KINDS: [PlainKind; 17] = [
+pub const KINDS: [PlainKind; 18] = [
     written("",                  "ConfigMap",               "configmaps"),
     written("",                  "PersistentVolumeClaim",   "persistentvolumeclaims"),
     written("",                  "Pod",                     "pods"),
+    written("",                  TEMPLATE,                  "podtemplates"),
     written("",                  "Secret",                  "secrets"),
     written("",                  "Service",                 "services"),
     written("",                  "ServiceAccount",          "serviceaccounts"),

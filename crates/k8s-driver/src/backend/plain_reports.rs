@@ -168,7 +168,10 @@ mod tests {
 
     #[test]
     fn every_plain_kind_says_what_its_site_reports() {
-        for kind in KINDS.iter().filter(|kind| kind.is_written) {
+        for kind in KINDS
+            .iter()
+            .filter(|kind| kind.is_written && kind.kind != krake_model::plain::TEMPLATE)
+        {
             let name = kind.kind;
             assert!(reported(name).is_some(), "add {name} to `reported`");
         }

@@ -63,7 +63,7 @@ pub fn resource(kind: &Kind) -> Cow<'_, str> {
 
 /// All kinds that the API serves without a definition.
 pub fn all() -> Vec<Kind> {
-    let [event, core_event] = events();
+    let [event, core_event, new_event] = events();
     let kinds = vec![
         application(),
         site(),
@@ -72,6 +72,7 @@ pub fn all() -> Vec<Kind> {
         node(),
         event,
         core_event,
+        new_event,
         metric(),
         placement_defaults(),
         namespace(),
@@ -157,7 +158,7 @@ fn namespace() -> Kind {
     }
 }
 
-fn events() -> [Kind; 2] {
+fn events() -> [Kind; 3] {
     let event = Kind {
         columns: columns::event(),
         ..kind("Event", "events", &["ev"], true)
@@ -167,7 +168,13 @@ fn events() -> [Kind; 2] {
         group: String::new(),
         ..event.clone()
     };
-    [event, core_event]
+    let new_event = Kind {
+        group: krake_model::kinds::EVENTS.to_owned(),
+        short_names: Vec::new(),
+        schema: Some(schemas::free("An event.")),
+        ..event.clone()
+    };
+    [event, core_event, new_event]
 }
 
 #[cfg(test)]

@@ -82,6 +82,8 @@ features! {
     PlainObjects = 2,
     /// Quotas for objects of built-in kinds and for limits, and quotas that go with their namespace.
     QuotaKeys = 5,
+    /// PodTemplates as plain objects.
+    PodTemplates = 5,
     /// Roles and bindings for ServiceAccounts.
     ServiceAccounts = 2,
     /// CustomResourceDefinitions, and their objects as plain objects.

@@ -34,6 +34,7 @@ use krake_kube_api::{Admission, ApiError, Cause, Hold, Kind, Registry};
 use krake_kube_kinds::object::{name, text};
 use krake_model::decision::Target;
 use krake_model::kinds::{CRDS, descriptor};
+use krake_model::plain::TEMPLATE;
 use krake_model::plain::{is_custom_group, kind_of_plural};
 use krake_model::{AppKey, GroupId};
 use krake_node_catalog::catalog::Catalog;
@@ -227,6 +228,9 @@ impl Checks {
             false => Err(ApiError::forbidden(format!("a {what} {}", feature.needs()))),
         };
         match write.class() {
+            Plain if write.kind.kind == TEMPLATE => {
+                return require(Feature::PodTemplates, TEMPLATE);
+            }
             Plain | Custom => return require(Feature::PlainObjects, "plain object"),
             Definition => {
                 // The level may have risen a moment ago.

@@ -197,7 +197,11 @@ async fn release(catalog: &Catalog) -> anyhow::Result<()> {
         if let Some(finalizers) = object["metadata"]["finalizers"].as_array_mut() {
             finalizers.retain(|finalizer| finalizer != FINALIZER);
         }
-        operations.push(match object["metadata"]["finalizers"] == json!([]) {
+        // Exported namespaces have the finalizer of a cluster, whose work is done now.
+        if let Some(Value::Array(all)) = object.pointer_mut("/spec/finalizers") {
+            all.retain(|finalizer| finalizer != "kubernetes");
+        }
+        operations.push(match krake_kube_api::finalizers(&object).is_empty() {
             true => delete(key, unchanged),
             false => put(key, records::write(&object), unchanged),
         });

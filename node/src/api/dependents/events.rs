@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use krake_driver::DependentKind;
-use krake_kube_api::service::asked::Asked;
+use krake_kube_api::service::asked::{Asked, Hide};
 use krake_kube_api::{Freshness, Scope, Service, Store as _};
 use krake_model::{AppKey, NodeId, Viewed as _, plain};
 use krake_node_catalog::kinds;
@@ -127,4 +127,32 @@ pub(in crate::api) async fn selected(
     events.extend(own.objects().map(Arc::unwrap_or_clone));
     // A watch continues from this revision, with the events of the catalog.
     Some(service_of(shared, &served, own.revision, events))
+}
+
+/// Shows the events of a request with the names that their fields have in the group `events.k8s.io`.
+/// The columns of a table read those of the core group.
+pub(in crate::api) fn rename_fields(request: &mut axum::extract::Request) {
+    const RENAMED: [(&str, &str); 7] = [
+        ("involvedObject", "regarding"),
+        ("message", "note"),
+        ("reportingComponent", "reportingController"),
+        ("source", "deprecatedSource"),
+        ("count", "deprecatedCount"),
+        ("firstTimestamp", "deprecatedFirstTimestamp"),
+        ("lastTimestamp", "deprecatedLastTimestamp"),
+    ];
+    let is_table = super::wants_table(request.headers());
+    let rename = move |event: &Value| {
+        let mut fields = event.as_object()?.clone();
+        for (old, new) in RENAMED {
+            let value = if is_table {
+                fields.get(old).cloned()
+            } else {
+                fields.remove(old)
+            };
+            fields.extend(value.map(|value| (new.to_owned(), value)));
+        }
+        Some(fields.into())
+    };
+    request.extensions_mut().insert(Hide(Arc::new(rename)));
 }

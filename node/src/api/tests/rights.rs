@@ -75,7 +75,7 @@ pub(super) const ROUTES: &[(&str, &str, &str)] = &[
 ];
 
 /// Each kind, and who may list, get, create, and change or delete its objects in or named `own`.
-const KINDS: [(&str, [&str; 4]); 34] = [
+const KINDS: [(&str, [&str; 4]); 35] = [
     ("volumes", ["veaf", "veaf", "eaf", "eaf"]),
     ("applications", ["veaf", "veaf", "eaf", "eaf"]),
     ("placements", ["veaf", "veaf", "f", "f"]),
@@ -84,6 +84,7 @@ const KINDS: [(&str, [&str; 4]); 34] = [
     ("configmaps", ["veaf", "veaf", "eaf", "eaf"]),
     ("persistentvolumeclaims", ["veaf", "veaf", "eaf", "eaf"]),
     ("secrets", ["eaf"; 4]),
+    ("podtemplates", ["veaf", "veaf", "eaf", "eaf"]),
     ("services", ["veaf", "veaf", "eaf", "eaf"]),
     ("serviceaccounts", ["veaf", "veaf", "eaf", "eaf"]),
     ("daemonsets", ["veaf", "veaf", "eaf", "eaf"]),
@@ -306,7 +307,8 @@ async fn every_kind_has_a_row_and_lets_pass_whom_it_names() {
                         continue;
                     }
                     // An administrator passes this right on to pods. The node refuses the write.
-                    let tells = (base, plural) == ("/api/v1", "events")
+                    let tells = plural == "events"
+                        && !base.contains("krake.dev")
                         && ["POST", "PUT", "PATCH"].contains(&method);
                     let allowed = if tells { "af" } else { allowed };
                     let allowed = if name == "own" {

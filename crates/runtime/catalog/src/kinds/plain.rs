@@ -11,6 +11,8 @@ use super::{access, kind};
 pub const OF_CLUSTER: &str = "this kind belongs to a whole cluster, and plain objects stay in their namespace. Leave it out (most charts have a value such as `create=false` for it) and let the operators of the sites create it, or put it into an Application with `krakectl apply --name NAME -f FILE`";
 /// What to do with an object by which a program extends a cluster.
 pub const OF_OPERATOR: &str = "this kind belongs to a whole cluster, so this is software for a site's operator, who installs it in the site's cluster. If it works without this object, leave that out with a value such as `admissionWebhooks.enabled=false`, or put it into an Application with `krakectl apply --name NAME -f FILE`";
+/// What to do with an object that is about the identities or the machines of one cluster.
+const OF_SITES: &str = "each site's cluster has its own tokens, certificates and Kubernetes nodes: send this to that cluster, or use `krakectl user` for the users of the federation";
 /// What to do with a role for pods in a whole cluster.
 pub const OF_ROLES: &str = "pods get permissions only in their own namespace: use a Role and a RoleBinding. Charts have values for that, such as `rbac.namespaced=true`, `createClusterRoles=false` or `rbac.create=false`. Software that needs cluster-wide permissions is for a site's operator";
 /// What to do with the definition of a kind that the federation does not know.
@@ -44,18 +46,21 @@ const ADMISSION: &str = "admissionregistration.k8s.io";
 
 /// The same for the kinds of a whole cluster that charts often have.
 #[rustfmt::skip]
-const IN_CLUSTER: [Absent; 11] = [
+const IN_CLUSTER: [Absent; 14] = [
     ("",                       "PersistentVolume",                 "persistentvolumes",                 "pv", OF_CLUSTER),
     (ADMISSION,                "MutatingWebhookConfiguration",     "mutatingwebhookconfigurations",     "",   OF_OPERATOR),
     (ADMISSION,                "ValidatingAdmissionPolicy",        "validatingadmissionpolicies",       "",   OF_OPERATOR),
     (ADMISSION,                "ValidatingAdmissionPolicyBinding", "validatingadmissionpolicybindings", "",   OF_OPERATOR),
     (ADMISSION,                "ValidatingWebhookConfiguration",   "validatingwebhookconfigurations",   "",   OF_OPERATOR),
     ("apiregistration.k8s.io", "APIService",                       "apiservices",                       "",   OF_OPERATOR),
-    ("networking.k8s.io",      "IngressClass",                     "ingressclasses",                    "",   OF_OPERATOR),
+    ("authentication.k8s.io",  "TokenReview",                      "tokenreviews",                      "",   OF_SITES),
+    ("certificates.k8s.io",    "CertificateSigningRequest",        "certificatesigningrequests",        "csr", OF_SITES),
+    ("networking.k8s.io",      "IngressClass",                                         "ingressclasses",                    "",   OF_OPERATOR),
     ("node.k8s.io",            "RuntimeClass",                     "runtimeclasses",                    "",   OF_CLUSTER),
     ("scheduling.k8s.io",      "PriorityClass",                    "priorityclasses",                   "pc", OF_CLUSTER),
     ("storage.k8s.io",         "CSIDriver",                        "csidrivers",                        "",   OF_OPERATOR),
-    ("storage.k8s.io",         "StorageClass",                     "storageclasses",                    "sc", OF_CLUSTER),
+    ("storage.k8s.io",         "CSINode",                          "csinodes",                          "",   OF_SITES),
+    ("storage.k8s.io",         "StorageClass",                                         "storageclasses",                    "sc", OF_CLUSTER),
 ];
 
 /// The kinds of plain objects.

@@ -105,7 +105,7 @@ pub(super) fn namespace() -> Value {
     let mut schema = object(
         "A namespace of the federation: it has applications of all sites.",
         &json!({
-            "spec": object("Not used by the federation.", &json!({
+            "spec": object("The finalizers that keep a deleted namespace.", &json!({
                 "finalizers": {"type": "array", "items": {"type": "string"}},
             })),
             "status": free("The state of the namespace."),

@@ -139,10 +139,12 @@ impl Checks {
             let users = |metric: &str| self.federation.users_of_metric(metric);
             metrics::admit_delete(object, &self.federation.definitions(), users)?;
         } else if class == Class::Namespace {
+            let is_exported =
+                krake_workload::list(&object["spec"], "finalizers").contains(&"kubernetes".into());
             let quotas = self
                 .catalog()
                 .entries(&records::objects(QUOTAS, name(object)));
-            if stored::has_any(self.catalog(), name(object)) || !quotas.is_empty() {
+            if stored::has_any(self.catalog(), name(object)) || !quotas.is_empty() || is_exported {
                 hold.finalizers.push(FINALIZER.to_owned());
             }
         } else if matches!(class, Class::Plain | Class::Custom) && garbage::asks_to_orphan(options)

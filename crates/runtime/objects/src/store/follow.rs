@@ -166,7 +166,7 @@ impl CatalogStore {
             let groups: &[&str] = match plural.as_str() {
                 _ if let Some((group, _)) = &plain => std::slice::from_ref(group),
                 CRDS => &[EXTENSIONS],
-                "events" => &[GROUP, ""],
+                "events" => &[GROUP, "", krake_model::kinds::EVENTS],
                 "namespaces" | "resourcequotas" => &[""],
                 "roles" | "clusterroles" | "rolebindings" | "clusterrolebindings" => &[rbac::GROUP],
                 _ => &[GROUP],

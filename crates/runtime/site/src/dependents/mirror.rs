@@ -18,6 +18,7 @@ use krake_node_objects::plain::jobs;
 use krake_node_objects::store::{derived, notes, sealed};
 use krake_plain::owners::Owners;
 use krake_plain::shown::{JOB_NAMES, JOB_UIDS};
+use krake_workload::shipped::has_ended;
 use parking_lot::Mutex;
 use serde_json::Value;
 
@@ -397,8 +398,9 @@ impl Mirror {
         }
         // The Job has started over at another site, and its clients expect one pod for each attempt.
         objects.retain(|(origin, pod)| {
-            let site = owners.job_of(pod).map(|job| job.view().label(SITE));
-            site.is_none_or(|site| site == Some(&origin.site))
+            let has_ended_here =
+                |job: &Value| has_ended(job) && job.view().label(SITE) == Some(&origin.site);
+            owners.job_of(pod).is_none_or(has_ended_here)
                 || matches!(
                     pod["status"]["phase"].as_str(),
                     Some("Succeeded" | "Failed")
@@ -425,7 +427,9 @@ impl Mirror {
         let slots = self.sites.federation.catalog.read_all(&prefix).into_iter();
         let own = slots.filter(|(_, assign, _)| assign.app.name == app);
         let mut copies = own.flat_map(|(_, assign, _)| assign.copies);
-        !copies.any(|copy| copy.target.node == origin.node && copy.role != CopyRole::Deleting)
+        let is_seen = pod["status"]["phase"] != "Unknown";
+        let counts = |role| role == CopyRole::Active || is_seen && role == CopyRole::Outgoing;
+        !copies.any(|copy| copy.target.node == origin.node && counts(copy.role))
     }
 
     /// Brings some objects of the store in line with the catalog, and with what the sites have last

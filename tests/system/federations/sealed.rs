@@ -57,6 +57,56 @@ impl World<'_> {
         succeeded(&self.user.ctl("-n shop apply -f app.json --wait"))
     }
 
+    fn an_object_goes_with_its_owner_and_not_with_a_forged_record(&self) {
+        let path = |name: &str| format!("/api/v1/namespaces/shop/secrets/{name}");
+        let create = |object: Value| -> Value {
+            serde_json::from_str(&succeeded(&self.user.request(
+                Method::POST,
+                &path(""),
+                Some(&object),
+            )))
+            .unwrap()
+        };
+        let owned = |name: &str, owner: &Value| {
+            let (mut object, own) = (secret(name), &owner["metadata"]);
+            object["metadata"]["ownerReferences"] = json!([{"apiVersion": "v1", "kind": "Secret", "name": own["name"], "uid": own["uid"]}]);
+            create(object)
+        };
+        let exists = |name| {
+            self.user
+                .request(Method::GET, &path(name), None)
+                .status
+                .success()
+        };
+        let [lasting, going, leaving] =
+            ["lasting", "going", "leaving"].map(|name| create(secret(name)));
+        owned("safe", &lasting);
+        owned("grandchild", &owned("child", &going));
+        owned("orphan", &leaving);
+        let forged = format!(
+            "removed/shop/{}",
+            lasting["metadata"]["uid"].as_str().unwrap()
+        );
+        self.rogue.write(&key_of("objects"), &forged, &json!({}));
+        for name in ["going", "leaving?propagationPolicy=Orphan"] {
+            succeeded(&self.user.request(Method::DELETE, &path(name), None));
+        }
+        wait_for("the dependents have gone", SOON, || {
+            (!["child", "grandchild", "leaving"].into_iter().any(exists)).then_some(())
+        });
+        let orphan = succeeded(&self.user.request(Method::GET, &path("orphan"), None));
+        assert!(
+            exists("safe") && !orphan.contains("ownerReferences"),
+            "{orphan}"
+        );
+        for name in ["lasting", "orphan"] {
+            succeeded(&self.user.request(Method::DELETE, &path(name), None));
+        }
+        wait_for("the last one has gone", SOON, || {
+            (!exists("safe")).then_some(())
+        });
+    }
+
     fn target(&self, site: &str) -> Value {
         let id = holders(self.net, &[site]);
         json!({"node": id.split_once('=').unwrap().1, "site": site, "backend": "default"})
@@ -529,6 +579,7 @@ fn a_sealed_namespace_trusts_only_its_holders() {
     user.kubeconfig("shop");
 
     world.only_holders_read_secrets();
+    world.an_object_goes_with_its_owner_and_not_with_a_forged_record();
     world.as_leader().nothing_runs_that_no_user_has_written();
     world.as_leader().no_part_of_a_whole_runs();
     world.an_assigned_address_breaks_no_tag();

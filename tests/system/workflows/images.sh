@@ -23,6 +23,8 @@ ldd root/bin/bash | grep -o '/[^ ]*' | xargs cp --parents --dereference -t root 
   "${libc%/*}"/lib{dl.so.2,m.so.6,pthread.so.0,rt.so.1,util.so.1}
 # Snakemake installs its storage plugin in each pod. The image has it, and pods cannot reach PyPI.
 printf '#!/bin/sh\n' | install /dev/stdin root/bin/pip
+# Airflow ends its sidecar with pgrep, which busybox lacks. Its way without one has a race.
+printf '#!/bin/sh\necho 1\n' | install /dev/stdin root/bin/pgrep
 echo 'root:x:0:0::/tmp:/bin/sh' >root/etc/passwd
 cp "$3" root/flows/
 prefix=${python%/bin/*}

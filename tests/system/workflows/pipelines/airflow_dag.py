@@ -9,7 +9,8 @@ from typing import Any
 from settings import BUSYBOX, IS_PATIENT, NAMESPACE, REQUESTS
 
 # Airflow reads its configuration during the import, and then imports this file again.
-connection = {"conn_type": "kubernetes", "extra": {"xcom_sidecar_container_image": BUSYBOX}}
+sidecar = {"xcom_sidecar_container_image": "localhost/parsl:1"}
+connection = {"conn_type": "kubernetes", "extra": sidecar}
 os.environ["AIRFLOW_CONN_KUBERNETES_DEFAULT"] = json.dumps(connection)
 os.environ["AIRFLOW__CORE__DAGS_FOLDER"] = __file__
 os.environ["AIRFLOW__CORE__LOAD_EXAMPLES"] = "False"

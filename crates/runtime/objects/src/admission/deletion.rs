@@ -156,9 +156,7 @@ impl Checks {
 
     /// The finalizer that keeps the dependents of a plain object, if they would go with it.
     fn orphaning(&self, object: &Value) -> Result<Option<String>, ApiError> {
-        let (catalog, seals) = (self.catalog(), &self.federation.seals);
-        let collects = Feature::GarbageCollection.is_allowed(catalog)
-            && seals.holders(catalog, object.view().namespace()).is_none();
+        let collects = Feature::GarbageCollection.is_allowed(self.catalog());
         if collects && object.view().is_deleted() && !garbage::is_orphaning(object) {
             return Err(ApiError::forbidden(format!(
                 "{} is already being deleted with its dependents: to keep one, remove its ownerReferences",

@@ -74,7 +74,7 @@ pub fn start(federation: &Federation, store: &Arc<CatalogStore>) {
     });
     controller::start(&federation.catalog, &composer);
     dispatcher::start(federation, store);
-    collector::start(federation);
+    collector::start(federation, store);
 }
 
 /// Whether a change of a plain object is more than a new status.

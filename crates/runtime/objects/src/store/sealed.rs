@@ -481,7 +481,9 @@ impl Store for SealedStore {
                 },
             };
             let group = inner.catalog.group_of(app);
-            match inner.propose(group, name, vec![removal, whole], true).await {
+            let command =
+                crate::plain::collector::with_records(&inner.catalog, group, vec![removal, whole]);
+            match inner.propose(group, name, command, true).await {
                 Ok(revision) => Ok((revision, revision.number())),
                 Err(ProposeError::Conflict { key: failed, .. }) if failed != *key => {
                     Err(overtaken())

@@ -120,6 +120,11 @@ fn a_version_of_any_verb_works_in_writes_and_watches() {
         changed("bare")
     );
 
+    let mut copy = written;
+    copy["metadata"]["name"] = "copy".into();
+    copy["metadata"]["resourceVersion"].take();
+    assert!(create(PODS, &copy)["spec"]["nodeName"].is_null());
+
     // The selector of the Job finds its pod, which takes a label.
     let selected = format!(
         "{PODS}?labelSelector=batch.kubernetes.io/controller-uid%3D{}",

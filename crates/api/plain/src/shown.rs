@@ -11,6 +11,13 @@ use serde_json::{Value, json};
 pub const JOB_UIDS: [&str; 2] = ["batch.kubernetes.io/controller-uid", "controller-uid"];
 /// The labels with its name.
 pub const JOB_NAMES: [&str; 2] = ["batch.kubernetes.io/job-name", "job-name"];
+/// The labels and annotations that say where a pod runs.
+const MARKS: [(&str, &str); 4] = [
+    ("labels", APP_LABEL),
+    ("labels", SITE_LABEL),
+    ("annotations", ORIGIN),
+    ("annotations", OBJECT),
+];
 const TEMPLATE_LABELS: &str = "/spec/template/metadata/labels";
 
 fn labels_at<'a>(object: &'a Value, at: &str) -> impl Iterator<Item = (&'a String, &'a Value)> {
@@ -66,16 +73,26 @@ pub fn new_job(job: &mut Value) {
     }
 }
 
-/// Gives a stored Pod the spec, the status and the marks of the pod that runs it at a site.
-pub fn pod(stored: &mut Value, running: &Value) {
+/// Prepares a new Pod for the catalog. The copy of a pod that a node has shown loses its site.
+pub fn new_pod(pod: &mut Value) {
+    if !pod.view().has(ORIGIN) {
+        return;
+    }
+    let marks = MARKS.map(|(part, key)| (format!("/metadata/{part}"), key));
+    let of_site =
+        ["nodeName", "ephemeralContainers", "priority"].map(|key| ("/spec".to_owned(), key));
+    for (at, key) in marks.into_iter().chain(of_site) {
+        pod.pointer_mut(&at)
+            .and_then(|fields| fields.as_object_mut()?.remove(key));
+    }
+}
+
+/// Gives a stored Pod the spec and the marks of the pod that runs it at a site. Its status stays
+/// that of its version, unless the site is silent, or the catalog `is_behind`.
+pub fn pod(stored: &mut Value, running: &Value, is_behind: bool) {
     let is_applied =
         origin(running).map(|(_, generation)| generation) >= stored.view().generation();
-    for (part, key) in [
-        ("labels", APP_LABEL),
-        ("labels", SITE_LABEL),
-        ("annotations", ORIGIN),
-        ("annotations", OBJECT),
-    ] {
+    for (part, key) in MARKS {
         stored["metadata"][part][key] = running["metadata"][part][key].clone();
     }
     if is_applied {
@@ -86,7 +103,7 @@ pub fn pod(stored: &mut Value, running: &Value) {
     // Each ephemeral container has changed the spec at the site.
     let added = krake_workload::list(&stored["spec"], "ephemeralContainers").len() as i64;
     stored["metadata"]["generation"] = (stored.view().generation().unwrap_or(1) + added).into();
-    if !has_ended(stored) {
+    if !has_ended(stored) && (is_behind || running["status"]["phase"] == "Unknown") {
         stored["status"] = running["status"].clone();
     }
 }
@@ -186,5 +203,22 @@ mod tests {
         }
         take_back(&mut written, &shown, &stored);
         assert_eq!(written, wanted);
+    }
+
+    #[test]
+    fn a_shown_pod_has_the_status_of_its_version_and_can_be_created_again() {
+        let mut stored = crate::object("v1", "Pod", "web");
+        (stored["spec"], stored["status"]) = (json!({}), json!({"phase": "Pending"}));
+        let mut running = json!({"spec": {"nodeName": "n"}, "status": {"phase": "Running"}});
+        for (part, key) in MARKS {
+            running["metadata"][part][key] = "set".into();
+        }
+        for (is_behind, phase) in [(false, "Pending"), (true, "Running")] {
+            let mut shown = stored.clone();
+            pod(&mut shown, &running, is_behind);
+            assert!(shown["status"]["phase"] == phase && shown["spec"]["nodeName"] == "n");
+            new_pod(&mut shown);
+            assert!(shown["spec"] == stored["spec"] && !shown.to_string().contains("krake.dev"));
+        }
     }
 }

@@ -125,6 +125,8 @@ pub(super) fn schema(catalog: &Catalog, write: &mut Write<'_>) -> Result<(), Api
     }
     if write.is_job() && write.old.is_none() {
         krake_plain::shown::new_job(write.object);
+    } else if write.old.is_none() && write.object.view().kind() == ("", "Pod") {
+        krake_plain::shown::new_pod(write.object);
     }
     if write.class() == Class::Plain {
         krake_kube_kinds::admit(write.kind, write.old, write.object)?;

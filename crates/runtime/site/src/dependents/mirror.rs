@@ -29,6 +29,9 @@ use crate::pods::Listed;
 /// How long the objects of a namespace are kept after the last request for them.
 pub(super) const KEPT_TIME: Duration = Duration::from_secs(300);
 
+/// The age at which a replica counts as cut off from its leader.
+const BEHIND_AFTER: Duration = Duration::from_secs(10);
+
 /// When the sites were last asked, and which of them did not answer.
 type Collected = Option<(Instant, Vec<String>)>;
 /// What the sites have last listed, by namespace, each object with the time of the request.
@@ -139,6 +142,13 @@ impl Mirror {
         Some(shown)
     }
 
+    /// Whether this replica gets no statuses for a namespace, for example without a quorum.
+    fn is_behind(&self, namespace: &str) -> bool {
+        let catalog = &self.sites.federation.catalog;
+        let age = catalog.staleness(catalog.group_of(&app_of(namespace))).age;
+        age.is_none_or(|age| age > BEHIND_AFTER)
+    }
+
     /// Gives an object of the catalog the form that it has in lists. `running` is its pod at a site.
     pub fn complete(&self, object: &mut Value, running: Option<&Value>) {
         if self.of == DependentKind::Job {
@@ -152,7 +162,8 @@ impl Mirror {
         } else if let Some(running) =
             running.filter(|pod| pod.view().annotation(OBJECT) == object.view().try_uid())
         {
-            krake_plain::shown::pod(object, running);
+            let is_behind = self.is_behind(object.view().namespace());
+            krake_plain::shown::pod(object, running, is_behind);
         }
     }
 
@@ -500,8 +511,11 @@ impl Mirror {
             );
         }
         for (name, stored) in stored {
+            let is_behind = self.is_behind(&name);
             let objects = all.entry(name).or_default();
-            stored.into_values().for_each(|one| join(objects, one));
+            stored
+                .into_values()
+                .for_each(|one| join(objects, one, is_behind));
         }
         replace(&self.store, &self.kind, before, all).await;
     }

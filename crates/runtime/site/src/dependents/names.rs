@@ -97,8 +97,8 @@ pub(super) fn name_jobs(pods: &mut [(Origin, Value)], listed: &BTreeSet<String>)
 }
 
 /// Adds an object of the catalog. If a site runs it as a pod, both are one pod, with the site's
-/// spec and status.
-pub(super) fn join(objects: &mut Named, mut stored: Value) {
+/// spec.
+pub(super) fn join(objects: &mut Named, mut stored: Value, is_behind: bool) {
     if let Some(Value::Object(all)) = stored.pointer_mut("/metadata/annotations") {
         // Its user may have copied this from a dependent.
         all.remove(ORIGIN);
@@ -112,7 +112,7 @@ pub(super) fn join(objects: &mut Named, mut stored: Value) {
     let found = namesakes.find(|(_, pod)| is_it(pod));
     let found = found.map(|(name, _)| name.clone());
     if let Some(running) = found.and_then(|name| objects.remove(&name)) {
-        krake_plain::shown::pod(&mut stored, &running);
+        krake_plain::shown::pod(&mut stored, &running, is_behind);
     }
     objects.insert(name, stored);
 }
@@ -181,7 +181,7 @@ mod tests {
     #[test]
     fn an_object_of_the_catalog_cannot_pass_for_a_dependent() {
         let mut objects = Named::new();
-        join(&mut objects, found("data oslo x").1);
+        join(&mut objects, found("data oslo x").1, false);
         assert_eq!(objects.values().map(Origin::of).collect::<Vec<_>>(), [None]);
     }
 }

@@ -16,12 +16,11 @@ use krake_model::{GroupId, Revision, Viewed as _};
 use krake_node_catalog::catalog::{Catalog, put};
 use krake_node_catalog::clock::now;
 use krake_node_catalog::kinds::access::{QUOTAS, ROLE_BINDINGS, ROLES};
-use krake_node_catalog::level::Feature;
-use krake_node_catalog::{records, sealed};
+use krake_node_catalog::records;
 use serde_json::{Value, json};
 use tracing::debug;
 
-use crate::admission::namespaces::{DEFAULT, complete};
+use crate::admission::namespaces::{DEFAULT, complete, takes_quotas};
 use crate::plain::stored;
 
 /// How often the leader looks for new namespaces.
@@ -143,11 +142,6 @@ fn object(name: &str) -> Value {
     });
     complete(&mut object);
     object
-}
-
-/// Whether the quotas of a namespace go with it. That of a sealed one may be there to shut it out.
-pub(crate) fn takes_quotas(catalog: &Catalog, namespace: &str) -> bool {
-    Feature::QuotaKeys.is_allowed(catalog) && sealed::recorded(catalog, namespace).is_none()
 }
 
 /// The conditions of a deleted namespace that still has plain objects, such as `example`.

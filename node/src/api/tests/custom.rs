@@ -142,7 +142,8 @@ async fn only_an_administrator_changes_a_definition_and_not_while_it_has_objects
         "{}",
         grown.text
     );
-    let typo = node.merge(in_v2, &json!({"spec": {"sise": 2}})).await;
+    let strict = format!("{in_v2}?fieldValidation=Strict");
+    let typo = node.merge(&strict, &json!({"spec": {"sise": 2}})).await;
     assert!(typo.text.contains("did you mean `size`"), "{}", typo.text);
     assert_eq!(node.ask(Method::DELETE, in_v2, NONE).await.status, 200);
     assert_eq!(node.ask(Method::DELETE, &one, NONE).await.status, 200);

@@ -54,7 +54,9 @@ async fn bad_input_is_refused_with_what_to_do() {
     refuses(classes, &json!({}), "belongs to a whole cluster").await;
     let mut typo = deployment("web", 1);
     typo["spec"]["replica"] = 2.into();
-    refuses(DEPLOYMENTS, &typo, "spec.replica").await;
+    let strict = format!("{DEPLOYMENTS}?fieldValidation=Strict");
+    node.refuses(Method::POST, &strict, &typo, "spec.replica")
+        .await;
 
     let (maps, half) = (
         format!("{CORE}/configmaps"),

@@ -17,9 +17,9 @@ use krake_plain::garbage::{self, ORPHAN};
 use krake_plain::rights::is_for_accounts;
 use serde_json::Value;
 
+use super::namespaces::takes_quotas;
 use super::{Checks, Class, forbid, frozen, metrics, namespaces, plain, rbac, transfers};
 use crate::access::Caller;
-use crate::namespaces::takes_quotas;
 use crate::plain::stored;
 
 fn is_forced(options: &Value) -> bool {

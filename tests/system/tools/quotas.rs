@@ -63,7 +63,7 @@ fn a_quota_holds_exactly_when_all_nodes_accept_at_once_and_a_token_ends_everywhe
         "create quota most -n team-a --hard requests.cpu=7",
     ));
     refused(
-        &kubectl("create quota odd -n team-a --hard secrets=7"),
+        &kubectl("create quota odd -n team-a --hard count/widgets.example.org=7"),
         &["is not counted"],
     );
     succeeded(&kubectl(

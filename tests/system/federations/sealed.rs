@@ -60,12 +60,9 @@ impl World<'_> {
     fn an_object_goes_with_its_owner_and_not_with_a_forged_record(&self) {
         let path = |name: &str| format!("/api/v1/namespaces/shop/secrets/{name}");
         let create = |object: Value| -> Value {
-            serde_json::from_str(&succeeded(&self.user.request(
-                Method::POST,
-                &path(""),
-                Some(&object),
-            )))
-            .unwrap()
+            let answer = self.user.request(Method::POST, &path(""), Some(&object));
+            succeeded(&answer);
+            serde_json::from_slice(&answer.stdout).unwrap()
         };
         let owned = |name: &str, owner: &Value| {
             let (mut object, own) = (secret(name), &owner["metadata"]);

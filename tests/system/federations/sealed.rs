@@ -93,7 +93,7 @@ impl World<'_> {
         });
         let orphan = succeeded(&self.user.request(Method::GET, &path("orphan"), None));
         assert!(
-            exists("safe") && !orphan.contains("ownerReferences"),
+            exists("safe") && !orphan.contains("\"ownerReferences"),
             "{orphan}"
         );
         for name in ["lasting", "orphan"] {

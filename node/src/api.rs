@@ -34,6 +34,7 @@ mod reachability;
 mod request_metrics;
 mod revisions;
 mod savings;
+pub(crate) mod scalers;
 mod seals;
 pub mod server;
 mod sessions;
@@ -358,6 +359,7 @@ async fn kinds(
         return refuse(path, ApiError::no_such_path(path));
     }
     shared.definitions.notice(&admitted, &request);
+    scalers::convert(&mut request);
     let mirrors = &shared.parts.dependents;
     let other = match &admitted.asked {
         Some(asked) if dependents::endpoints::is_read(&admitted, asked) => {

@@ -329,7 +329,8 @@ fn kinds() -> Registry {
     let mut kinds = krake_node_catalog::kinds::all();
     kinds.extend(krake_kube_api::review::kinds());
     let registry = Registry::new(kinds);
-    for (kind, advice) in krake_node_catalog::kinds::plain::referred() {
+    let old = crate::api::scalers::first_version().map(|kind| (kind, crate::api::scalers::ADVICE));
+    for (kind, advice) in krake_node_catalog::kinds::plain::referred().chain(old) {
         registry.refer(kind, advice);
     }
     registry

@@ -76,7 +76,7 @@ fn revision_in(request: &Request) -> Option<u64> {
     revision.filter(|revision| *revision > 0)
 }
 
-fn wants_table(headers: &HeaderMap) -> bool {
+pub(super) fn wants_table(headers: &HeaderMap) -> bool {
     (headers.get(header::ACCEPT))
         .is_some_and(|all| all.to_str().is_ok_and(|all| all.contains("as=Table")))
 }

@@ -78,9 +78,15 @@ impl Service {
         let selects = matches!(verb.as_str(), "list" | "watch");
         let fields = query.get("fieldSelector").filter(|_| selects);
         let fields = fields.and_then(|text| FieldSelector::parse(text).ok());
+        // Another version of the kind may have objects, which this one then shows.
+        let is_stored = |other: &Arc<crate::Kind>| {
+            (&other.group, &other.plural) == (&target.kind.group, &target.kind.plural)
+                && self.registry.advice(other).is_none()
+        };
         Some(Asked {
             verb,
-            is_referred: self.registry.advice(&target.kind).is_some(),
+            is_referred: self.registry.advice(&target.kind).is_some()
+                && !self.registry.all().iter().any(is_stored),
             group: target.kind.group.clone(),
             resource: target.kind.plural.clone(),
             subresource: target.subresource,

@@ -98,7 +98,8 @@ impl Adoptions {
         let registry = &self.service.registry;
         let mut kinds = registry.all();
         kinds.retain(|kind| {
-            let is_own = kind.group == GROUP || [QUOTAS, "events"].contains(&kind.plural.as_str());
+            let is_own = kind.group == GROUP
+                || [QUOTAS, "events", "podtemplates"].contains(&kind.plural.as_str());
             kind.namespaced && !kind.read_only && !is_own && registry.advice(kind).is_none()
         });
         kinds

@@ -122,7 +122,8 @@ impl Rules<'_> {
         due <= self.view.now
     }
 
-    /// Notes a problem. `what` follows the application's name, and `detail` differs from Job to Job.
+    /// Notes a problem. `what` follows the application's name, and `detail` differs from Job to
+    /// Job.
     fn report(
         &mut self,
         state: HealthState,

@@ -55,8 +55,8 @@ fn is_stray(pod: &ObjectMeta) -> bool {
 }
 
 impl Inner {
-    /// Some applications of a namespace of the federation, or of all. `has` gets the UID of each, and
-    /// its namespace in the cluster.
+    /// Some applications of a namespace of the federation, or of all. `has` gets the UID of each,
+    /// and its namespace in the cluster.
     async fn apps_in(
         &self,
         namespace: Option<&str>,

@@ -80,7 +80,8 @@ features! {
     MoveSettings = 2,
     /// Kubernetes objects without an Application around them.
     PlainObjects = 2,
-    /// Quotas for objects of built-in kinds and for limits, and quotas that go with their namespace.
+    /// Quotas for objects of built-in kinds and for limits, and quotas that go with their
+    /// namespace.
     QuotaKeys = 5,
     /// PodTemplates as plain objects.
     PodTemplates = 5,

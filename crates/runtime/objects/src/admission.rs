@@ -50,8 +50,8 @@ use serde_json::Value;
 
 use self::schema::Rules;
 use crate::access::Caller;
-use crate::plain::stored;
 use crate::store::{CatalogStore, read_error};
+use crate::stored;
 
 /// The advice for a client that wants to create a site.
 const SITES_JOIN: &str = "sites are made by joining: krakectl token create, then krake-node join";

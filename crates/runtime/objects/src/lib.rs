@@ -7,3 +7,4 @@ pub mod plain;
 pub mod quota;
 pub mod reflect;
 pub mod store;
+mod stored;

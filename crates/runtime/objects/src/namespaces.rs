@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 use tracing::debug;
 
 use crate::admission::namespaces::{DEFAULT, complete, takes_quotas};
-use crate::plain::stored;
+use crate::stored;
 
 /// How often the leader looks for new namespaces.
 const INTERVAL: Duration = Duration::from_secs(1);

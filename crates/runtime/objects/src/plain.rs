@@ -1,12 +1,11 @@
 //! Plain objects in the catalog, and the composer that hands them to their Application.
 
 mod choosing;
-pub(crate) mod collector;
+mod collector;
 pub mod composer;
 mod dispatcher;
 pub mod jobs;
 mod sealed;
-pub(crate) mod stored;
 
 use krake_consensus::{Entry, Expect, Operation};
 use krake_kube_api::{ApiError, Hold, marked};
@@ -20,6 +19,7 @@ use krake_workload::data::CLAIM;
 use serde_json::Value;
 
 use crate::store::account;
+use crate::store::removals;
 
 /// The most objects that one command of the composer or the collector changes.
 const CHANGED_MAX: usize = 20;
@@ -73,7 +73,7 @@ async fn propose(
 ) -> anyhow::Result<()> {
     let group = catalog.group_of(&app_of(namespace));
     for some in operations.chunks(CHANGED_MAX) {
-        let command = collector::with_records(catalog, group, some.to_vec());
+        let command = removals::with_records(catalog, group, some.to_vec());
         catalog.propose(group, command).await?;
     }
     Ok(())

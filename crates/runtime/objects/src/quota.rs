@@ -30,7 +30,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use tokio::time::Instant;
 
-use crate::plain::stored;
+use crate::stored;
 
 /// How long a write waits for claims that are in its way, before it ends them.
 const CLAIM_TIME: Duration = Duration::from_secs(1);

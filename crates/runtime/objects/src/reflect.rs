@@ -30,7 +30,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
-use crate::plain::{collector, jobs};
+use crate::plain::jobs;
+use crate::store::removals;
 
 /// The pause after a namespace was written, so that the changes of a rollout share writes.
 const WRITE_PAUSE: Duration = Duration::from_secs(1);
@@ -211,7 +212,7 @@ impl Reconciler for Reflector {
         };
         let (catalog, mut failed) = (&self.catalog, None);
         for (is_new, command) in commands(operations) {
-            let command = collector::with_records(catalog, group, command);
+            let command = removals::with_records(catalog, group, command);
             // A full shard still takes a status, but no further objects.
             let written = match is_new {
                 true if krake_node_catalog::shares::refusal(&self.catalog, group, namespace)

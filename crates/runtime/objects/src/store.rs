@@ -7,6 +7,7 @@ pub mod derived;
 mod follow;
 pub mod history;
 pub mod notes;
+pub(crate) mod removals;
 pub mod restored;
 mod room;
 pub mod sealed;
@@ -41,7 +42,6 @@ use tokio::time::Instant;
 
 use self::ahead::Ahead;
 use self::follow::follow;
-use crate::plain::collector;
 use crate::quota::{Denial, Quotas};
 
 pub use self::room::Writer;
@@ -871,7 +871,7 @@ impl Store for CatalogStore {
             key: records::object_key(&resource(kind), namespace.unwrap_or_default(), name),
             expect: Expect::Revision(Revision::from_number(expected)),
         };
-        let command = collector::with_records(&self.catalog, group, vec![operation]);
+        let command = removals::with_records(&self.catalog, group, vec![operation]);
         match self.propose(group, name, command, true).await {
             Ok(revision) => Ok(revision.number()),
             Err(ProposeError::Conflict { actual: None, .. }) => {

@@ -129,8 +129,8 @@ pub(in crate::api) async fn selected(
     Some(service_of(shared, &served, own.revision, events))
 }
 
-/// Shows the events of a request with the names that their fields have in the group `events.k8s.io`.
-/// The columns of a table read those of the core group.
+/// Shows the events of a request with the names that their fields have in the group
+/// `events.k8s.io`. The columns of a table read those of the core group.
 pub(in crate::api) fn rename_fields(request: &mut axum::extract::Request) {
     const RENAMED: [(&str, &str); 7] = [
         ("involvedObject", "regarding"),

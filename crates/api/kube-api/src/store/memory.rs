@@ -137,8 +137,8 @@ impl MemoryStore {
         }
     }
 
-    /// Makes this a mirror of other stores: an object that has a revision keeps it. `next` gives each
-    /// change a revision above a given one.
+    /// Makes this a mirror of other stores: an object that has a revision keeps it. `next` gives
+    /// each change a revision above a given one.
     #[must_use]
     pub fn with_clock(self, next: impl Fn(u64) -> u64 + Send + Sync + 'static) -> Self {
         Self {

@@ -29,7 +29,8 @@ const ASKED_AGAIN: Duration = Duration::from_secs(20);
 /// The most CronJobs that the message of a copy names.
 const NAMED_MAX: usize = 3;
 
-/// The CronJobs whose runs have to be read, with their application and its namespace in the cluster.
+/// The CronJobs whose runs have to be read, with their application and its namespace in the
+/// cluster.
 type Due = (AppUid, String, Vec<(ObjectRef, Arc<Value>)>);
 
 /// What the Jobs of a CronJob have shown.
@@ -112,8 +113,8 @@ impl Jobs {
         (!names.is_empty()).then(|| Warning::new(WarningKind::JobsFailing, &detail))
     }
 
-    /// The CronJobs with runs that may wait or fail, if they have changed. Any other one is read once
-    /// while it has a run, because it may have lost its annotation while that waited.
+    /// The CronJobs with runs that may wait or fail, if they have changed. Any other one is read
+    /// once while it has a run, because it may have lost its annotation while that waited.
     pub(in crate::backend) fn due(&self, cache: &Cache, ledger: &Ledger) -> Due {
         let crons = of_kind(cache, ledger, JobKind::CronJob);
         let mut crons = Vec::from_iter(crons.map(|(object, cron)| (object.clone(), cron)));

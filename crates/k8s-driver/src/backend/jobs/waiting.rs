@@ -1,4 +1,5 @@
-//! Holds back the Jobs that may wait for an hour or for power, and starts them when the node says so.
+//! Holds back the Jobs that may wait for an hour or for power, and starts them when the node says
+//! so.
 //!
 //! Such a Job is created suspended and with a label, and a CronJob gets both in its template. The
 //! label tells it from a Job that its user or a lease has suspended. All state is in the Jobs, so a
@@ -213,7 +214,8 @@ impl Inner {
         self.patch_job(app, (&place, name), runs, patch).await
     }
 
-    /// Changes a Job if it `needs` that. The change does not count as drift, whose repairs back off.
+    /// Changes a Job if it `needs` that. The change does not count as drift, whose repairs back
+    /// off.
     async fn patch_job(
         &self,
         app: AppUid,

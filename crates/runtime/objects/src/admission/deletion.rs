@@ -20,7 +20,7 @@ use serde_json::Value;
 use super::namespaces::takes_quotas;
 use super::{Checks, Class, forbid, frozen, metrics, namespaces, plain, rbac, transfers};
 use crate::access::Caller;
-use crate::plain::stored;
+use crate::stored;
 
 fn is_forced(options: &Value) -> bool {
     options["gracePeriodSeconds"] == 0

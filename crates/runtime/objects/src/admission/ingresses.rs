@@ -9,7 +9,7 @@ use krake_workload::custom::qualified_kind;
 use krake_workload::hosts::is_web_route;
 use serde_json::Value;
 
-use crate::plain::stored;
+use crate::stored;
 
 /// The warning with the command that publishes an object, if that is a new or changed Ingress
 /// or route.

@@ -19,9 +19,9 @@ use serde_json::{Value, json};
 
 use super::{Checks, Class, Write};
 use crate::admission::{contents, full_names, jobs, moves, traffic};
-use crate::plain::stored;
 use crate::store::account;
 use crate::store::derived::origin;
+use crate::stored;
 
 /// The annotations that only the federation writes.
 const OURS: [&str; 3] = [ASSIGNED, REFUSED, shipped::REVISION];

@@ -21,9 +21,10 @@ use serde_json::{Value, json};
 
 use super::{Mode, Write};
 use crate::admission::contents;
-use crate::plain::{jobs, stored};
+use crate::plain::jobs;
 use crate::quota::Quotas;
 use crate::store::read_error;
+use crate::stored;
 
 /// Why a Job is beyond the limits for all Jobs of its namespace, or could never start.
 fn job_refusal(catalog: &Catalog, quotas: &Quotas, write: &Write<'_>, key: &str) -> Option<String> {

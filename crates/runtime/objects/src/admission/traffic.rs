@@ -29,8 +29,8 @@ use serde_json::Value;
 
 use super::plain::about_object;
 use super::{Class, Mode, Write};
-use crate::plain::stored;
 use crate::store::{derived, read_error, write_error};
+use crate::stored;
 
 /// How often a claim is tried while others claim the same names.
 const TRIES_MAX: usize = 3;

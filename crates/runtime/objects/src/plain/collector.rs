@@ -15,10 +15,9 @@ use krake_kube_api::Store as _;
 use krake_kube_api::store::{revision_of, set_revision};
 use krake_model::plain::app_of;
 use krake_model::{GroupId, Viewed as _};
-use krake_node_catalog::catalog::{self, Catalog, put};
+use krake_node_catalog::catalog::{Catalog, put};
 use krake_node_catalog::controller::{self, Queue, Reconciler, Requeue};
 use krake_node_catalog::frozen;
-use krake_node_catalog::level::Feature;
 use krake_node_catalog::records::{self, OBJECTS, REMOVED};
 use krake_node_catalog::sealed::{Holding, Seals};
 use krake_node_federation::federation::Federation;
@@ -27,9 +26,10 @@ use krake_workload::title;
 use memchr::memmem;
 use serde_json::{Value, json};
 
-use super::{deletion, propose, removal, sealed, stored};
+use super::{deletion, propose, removal, sealed};
 use crate::store::CatalogStore;
 use crate::store::sealed::{SealedStore, Verb};
+use crate::stored;
 
 /// The pause after a reconciliation, in which further removals gather.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -50,30 +50,6 @@ pub(super) fn start(federation: &Federation, store: &Arc<CatalogStore>) {
         queue: Queue::default(),
     };
     controller::start(&federation.catalog, &Arc::new(collector));
-}
-
-/// Adds a record to a command for each plain object that it removes. This replica must have the
-/// revisions that the command expects.
-pub(crate) fn with_records(
-    catalog: &Catalog,
-    group: GroupId,
-    mut command: Vec<Operation>,
-) -> Vec<Operation> {
-    let record = |operation: &Operation| match operation {
-        Operation::Delete { key, expect }
-            if records::is_written(key) && Feature::GarbageCollection.is_allowed(catalog) =>
-        {
-            let entry = catalog.get(group, key);
-            let entry = entry.filter(|entry| *expect == Expect::Revision(entry.modified))?;
-            let object: Value = catalog::parse(key, &entry)?;
-            let key = records::removed_key(&records::object_names(key).0, object.view().try_uid()?);
-            Some(put(key, "{}".into(), Expect::Any))
-        }
-        _ => None,
-    };
-    let records = Vec::from_iter(command.iter().filter_map(record));
-    command.extend(records);
-    command
 }
 
 /// Whether the text of an object has this string. That saves parsing most objects.

@@ -36,9 +36,10 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::choosing::{self, Arrivals};
-use super::{collector, deletion, dispatcher, jobs, removal, sealed, stored};
+use super::{collector, deletion, dispatcher, jobs, removal, sealed};
 use crate::store::restored::why_unverified;
 use crate::store::{CatalogStore, Writer};
+use crate::stored;
 
 /// How long no object must have changed. Clients write the objects of one version one by one.
 pub(super) const QUIET: Duration = Duration::from_millis(500);

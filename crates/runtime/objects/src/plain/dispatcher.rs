@@ -25,8 +25,9 @@ use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::composer::write_application;
-use super::{jobs, stored};
+use super::jobs;
 use crate::store::CatalogStore;
+use crate::stored;
 
 /// The pause after a reconciliation, in which further changes gather.
 const PAUSE: Duration = Duration::from_millis(50);

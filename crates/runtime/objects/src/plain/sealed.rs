@@ -7,7 +7,7 @@ use krake_node_catalog::records;
 use krake_node_catalog::sealed::{Found, Holding, Seals, View};
 use krake_plain::compose::Contents;
 
-use super::stored;
+use crate::stored;
 
 /// The contents, unless an object is missing, and the keys under which the catalog differs.
 fn read(catalog: &Catalog, view: &View<'_>) -> (Option<Contents>, Vec<String>) {

@@ -22,6 +22,7 @@ use serde::Deserialize as _;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
+use super::removals;
 use super::restored::unverified;
 use super::{CatalogStore, Writer, account, derived, names, read_error, write_error};
 
@@ -481,8 +482,7 @@ impl Store for SealedStore {
                 },
             };
             let group = inner.catalog.group_of(app);
-            let command =
-                crate::plain::collector::with_records(&inner.catalog, group, vec![removal, whole]);
+            let command = removals::with_records(&inner.catalog, group, vec![removal, whole]);
             match inner.propose(group, name, command, true).await {
                 Ok(revision) => Ok((revision, revision.number())),
                 Err(ProposeError::Conflict { key: failed, .. }) if failed != *key => {

@@ -149,7 +149,8 @@ impl Mirror {
         age.is_none_or(|age| age > BEHIND_AFTER)
     }
 
-    /// Gives an object of the catalog the form that it has in lists. `running` is its pod at a site.
+    /// Gives an object of the catalog the form that it has in lists. `running` is its pod at a
+    /// site.
     pub fn complete(&self, object: &mut Value, running: Option<&Value>) {
         if self.of == DependentKind::Job {
             let (namespace, name) = (object.view().namespace(), object.view().name());
@@ -407,7 +408,8 @@ impl Mirror {
         if self.of != DependentKind::Pod {
             return named(objects, stored);
         }
-        // The Job has started over at another site, and its clients expect one pod for each attempt.
+        // The Job has started over at another site, and its clients expect one pod for each
+        // attempt.
         objects.retain(|(origin, pod)| {
             let has_ended_here =
                 |job: &Value| has_ended(job) && job.view().label(SITE) == Some(&origin.site);
@@ -574,7 +576,8 @@ pub(super) async fn objects_in(
     listing.await.unwrap_or_default().objects().collect()
 }
 
-/// Writes the differences, in the order of the catalog's versions. These writes cannot fail, because no others run beside them.
+/// Writes the differences, in the order of the catalog's versions. These writes cannot fail,
+/// because no others run beside them.
 pub(super) async fn replace(
     store: &MemoryStore,
     kind: &Kind,

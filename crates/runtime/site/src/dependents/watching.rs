@@ -63,7 +63,8 @@ impl Mirror {
             {
                 continue;
             }
-            // Watches share their requests to the sites. A shared answer may be older than this version.
+            // Watches share their requests to the sites. A shared answer may be older than this
+            // version.
             let begun = Instant::now();
             let is_repeated = version.is_some() && version == seen;
             let since = if is_repeated { begun } else { slept };

@@ -264,10 +264,7 @@ impl Lab {
         let failing = self.kubectl(&format!("exec {pod} -- {EXITS_WITH_2}"));
         assert_eq!(failing.status.code(), Some(2), "{failing:?}");
         assert!(kubectl(&format!("delete pod {pod} --dry-run=server")).contains("deleted"));
-        refused(
-            &self.kubectl(&format!("label pod {pod} a=b")),
-            &["belongs to a controller"],
-        );
+        assert!(kubectl(&format!("label pod {pod} a=b")).contains("labeled"));
         let forward = format!("--kubeconfig kubeconfig port-forward {pod} :8080");
         let kubectl = krake_tests::kubectl();
         self.leads_to(&Running::start(&mut command(

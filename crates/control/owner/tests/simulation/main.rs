@@ -102,7 +102,7 @@ enum Mistake {
     IgnoresEnds,
     /// A site lets a Job run that was suspended before its last apply.
     HoldsOnlyNewJobs,
-    /// A site starts a suspended Job, whoever has suspended it.
+    /// A site also starts the Jobs that their user has suspended.
     ResumesAnyJob,
     /// A move with data starts the last revision that was ready.
     StartsLastReady,

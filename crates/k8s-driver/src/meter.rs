@@ -71,7 +71,10 @@ fn listed_times(pod: &DynamicObject) -> (Option<Timestamp>, Option<Timestamp>) {
     let containers = ["initContainerStatuses", "containerStatuses"].map(|key| list(status, key));
     let ends = containers.into_iter().flatten();
     let ends = ends.filter_map(|one| time(&one["state"]["terminated"]["finishedAt"]));
-    (time(&status["startTime"]).or(created), ends.max())
+    // A status has whole seconds. Without the half, all pods that a restart has missed lose time.
+    let [start, end] = [time(&status["startTime"]).or(created), ends.max()]
+        .map(|second| Some(second?.plus_millis(500)));
+    (start, end)
 }
 
 impl Meter {
@@ -210,8 +213,9 @@ mod tests {
         }
         let mut times = Vec::from_iter(meter.pods.values().map(|pod| (pod.from, pod.to)));
         times.sort();
-        let expected = [(1, 4), (12, 15), (16, 20)].map(|(from, to)| (at(from), Some(at(to))));
-        assert_eq!(times, expected);
+        let listed = (at(1).plus_millis(500), Some(at(4).plus_millis(500)));
+        let watched = [(12, 15), (16, 20)].map(|(from, to)| (at(from), Some(at(to))));
+        assert_eq!(times, [&[listed], &watched[..]].concat());
         meter.forget(at(21).plus_millis(KEPT_MS));
         assert!(meter.pods.is_empty());
     }

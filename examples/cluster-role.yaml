@@ -125,6 +125,13 @@ rules:
   - apiGroups: [scheduling.k8s.io]
     resources: [priorityclasses]
     verbs: [list]
+  # For the Jobs of operators, at a site that has them. A RayCluster says whose its pods are.
+  - apiGroups: [jobset.x-k8s.io, kubeflow.org, ray.io]
+    resources: [jobsets, pytorchjobs, rayjobs]
+    verbs: [get, list, watch, create, patch, delete]
+  - apiGroups: [ray.io]
+    resources: [rayclusters]
+    verbs: [get]
   # Without this right, OpenShift refuses EndpointSlices that lead to a gateway's pod or to a cluster IP.
   - apiGroups: [discovery.k8s.io]
     resources: [endpointslices/restricted]

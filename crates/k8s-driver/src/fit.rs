@@ -31,6 +31,7 @@ use std::collections::BTreeSet;
 use krake_model::legacy::TOO_WIDE;
 
 pub use self::amounts::shown;
+pub(crate) use self::cluster::JOB_SET_NAME;
 pub use self::cluster::{ClusterState, Machine, Placed, Shared};
 pub use self::exchange::Snapshot;
 pub use self::growth::Growth;

@@ -19,7 +19,7 @@ use crate::fit::Placed;
 use crate::ledger::{Ledger, ObjectRef};
 
 /// The variable that has the number of a copy.
-const NUMBER: &str = "KRAKE_EPOCH";
+pub(crate) const NUMBER: &str = "KRAKE_EPOCH";
 /// The field of a `StatefulSet` that says when its claims are deleted.
 const RETENTION: &str = "persistentVolumeClaimRetentionPolicy";
 /// The field manager of everything here, so that the manifests' owner is another one.

@@ -6,6 +6,7 @@ use krake_model::keys::{APP_ANNOTATION, EXCLUSIVE_LABEL, LEDGER_LABEL, UID_LABEL
 use krake_model::{AppKey, AppUid, Epoch, Viewed as _};
 use krake_workload::hooks::Event;
 use krake_workload::jobs::JobKind;
+use krake_workload::jobs::JobView;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -33,6 +34,26 @@ impl ObjectRef {
     /// Whether it is a Job of this kind.
     pub(crate) fn has_kind(&self, kind: JobKind) -> bool {
         JobKind::named(&self.api_version, &self.kind) == Some(kind)
+    }
+
+    /// Its kind and name, such as `Job/train`.
+    pub(crate) fn title(&self) -> String {
+        format!("{}/{}", self.kind, self.name)
+    }
+
+    /// Its object in the cluster as a Job that runs once.
+    pub(crate) fn job<'a>(&self, live: &'a Value) -> Option<JobView<'a>> {
+        JobView::at_site(&self.api_version, &self.kind, live)
+            .filter(|job| job.kind != JobKind::CronJob)
+    }
+
+    /// The reference to a Job of a kind.
+    pub(crate) fn of_job(kind: JobKind, name: &str) -> Self {
+        Self {
+            api_version: kind.api_version().to_owned(),
+            kind: kind.name().to_owned(),
+            name: name.to_owned(),
+        }
     }
 
     pub(crate) fn of(manifest: &Value) -> Option<Self> {

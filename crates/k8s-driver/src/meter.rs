@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
-use krake_model::keys::TRANSFER;
+use krake_model::keys::{PLACED, TRANSFER};
 use krake_model::{AppKey, AppUid, Resources, Timestamp};
 use krake_workload::list;
 use krake_workload::requests::Requests;
@@ -38,6 +38,8 @@ pub(crate) enum Account {
 pub(crate) struct Metered {
     pub(crate) account: Account,
     pub(crate) job: Option<String>,
+    /// Its namespace and owners, while it runs, if it has owners and does not always restart.
+    pub(crate) runs_once: Option<Box<ObjectMeta>>,
     pub(crate) requests: Resources,
     pub(crate) devices: Vec<(Arc<str>, u64)>,
     pub(crate) from: Timestamp,
@@ -124,7 +126,14 @@ impl Meter {
         let job = owners.take(1).find(|owner| owner.kind == "Job");
         let is_wanted = || match has_ended {
             // A Job outlasts its application, which may have been the last one of its namespace.
-            true => job.is_some() && end.is_some_and(|end| now < end.plus_millis(LISTED_MS)),
+            true => {
+                (job.is_some()
+                    || metadata
+                        .annotations
+                        .iter()
+                        .any(|all| all.contains_key(PLACED)))
+                    && end.is_some_and(|end| now < end.plus_millis(LISTED_MS))
+            }
             false => metadata.namespace.as_deref().is_some_and(&is_used),
         };
         let is_mover = metadata.labels.iter().any(|all| all.contains_key(TRANSFER));
@@ -143,6 +152,17 @@ impl Meter {
             Metered {
                 account: Account::Open(Box::new(identity), now),
                 job: job.map(|owner| owner.name.clone()),
+                runs_once: (metadata.owner_references.clone())
+                    .filter(|_| {
+                        matches!(spec["restartPolicy"].as_str(), Some("Never" | "OnFailure"))
+                    })
+                    .map(|owners| {
+                        Box::new(ObjectMeta {
+                            namespace: metadata.namespace.clone(),
+                            owner_references: Some(owners),
+                            ..ObjectMeta::default()
+                        })
+                    }),
                 requests: Resources::ZERO,
                 devices: Vec::new(),
                 from: start.map_or(now, |start| start.min(now)),
@@ -162,7 +182,7 @@ impl Meter {
 
     fn end(&mut self, id: u64, at: Timestamp, now: Timestamp) {
         if let Some(pod) = self.pods.get_mut(&id).filter(|pod| pod.to.is_none()) {
-            pod.to = Some(at.max(pod.from));
+            (pod.to, pod.runs_once) = (Some(at.max(pod.from)), None);
             self.ended.push_back((now, id));
         }
     }

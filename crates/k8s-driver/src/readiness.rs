@@ -65,7 +65,7 @@ fn status_of<'a>(condition: &'a Value, field: &str) -> &'a str {
 
 /// Whether objects of a kind run to completion, and not again.
 pub(crate) fn runs_once(api: &str, kind: &str) -> bool {
-    matches!((api, kind), ("batch/v1", "Job") | ("v1", "Pod"))
+    JobKind::named(api, kind).is_some_and(|kind| kind != JobKind::CronJob)
 }
 
 /// Whether a pod has completed. One with `restartPolicy: Always` never completes: it was only
@@ -115,11 +115,15 @@ pub(crate) enum End {
 
 /// How an object that runs once has ended, if it must not run again after it is removed.
 pub(crate) fn end_of(object: &Value) -> Option<End> {
-    let end = JobEnd::in_status(&object["status"]);
+    let of_operator = JobView::of(object).filter(|job| job.kind.is_custom());
+    let end = of_operator.map_or_else(|| JobEnd::in_status(&object["status"]), JobView::end);
     if end == Some(JobEnd::Succeeded) || has_succeeded(object) {
         return Some(End::Good);
     }
-    let goes = object.pointer("/spec/ttlSecondsAfterFinished").is_some();
+    let ttl = of_operator
+        .and_then(JobView::ttl_field)
+        .unwrap_or("/spec/ttlSecondsAfterFinished");
+    let goes = object.pointer(ttl).is_some();
     (goes && end.is_some()).then_some(End::Bad)
 }
 
@@ -132,6 +136,11 @@ pub(crate) fn judge(api: &str, kind: &str, object: &Value) -> Health {
     if let Some(health) = told(object) {
         return health;
     }
+    if let Some(view) =
+        JobView::at_site(api, kind, object).filter(|job| job.kind != JobKind::CronJob)
+    {
+        return job(view);
+    }
     let group = api.split_once('/').map_or("", |(group, _)| group);
     match (group, kind) {
         ("apps", "Deployment") => deployment(object),
@@ -142,7 +151,7 @@ pub(crate) fn judge(api: &str, kind: &str, object: &Value) -> Health {
             unless_refused(object, counted(ready, wanted, current, "pods"))
         }
         ("apps", "DaemonSet") => daemon_set(object),
-        ("batch", "Job") => job(object),
+
         ("", "Pod") => pod(object),
         ("", "PersistentVolumeClaim") => {
             match object["status"]["phase"].as_str() {
@@ -322,8 +331,7 @@ fn daemon_set(object: &Value) -> Health {
     counted(ready, wanted, observed(object) && is_updated, "pods")
 }
 
-fn job(object: &Value) -> Health {
-    let job = JobView::live(JobKind::Job, object);
+fn job(job: JobView<'_>) -> Health {
     if let Some(JobEnd::Failed(why)) = job.end() {
         return Health {
             broken: true,
@@ -345,7 +353,7 @@ fn job(object: &Value) -> Health {
         Some(_) => Health::done(),
         None => Health {
             // A running job is not complete, but it counts as working.
-            ready: u32::from(number(object, "/status/ready").unwrap_or(0) > 0),
+            ready: u32::from(job.is_at_work()),
             ..Health::waiting("the job has not completed yet")
         },
     }
@@ -684,6 +692,6 @@ mod tests {
     #[test]
     fn a_job_that_its_queue_has_not_admitted_is_not_done() {
         let queued = json!({"metadata": {"labels": {krake_workload::jobs::QUEUE_NAME: "lab"}}, "spec": {"suspend": true}});
-        assert!(!job(&queued).is_ready());
+        assert!(!judge("batch/v1", "Job", &queued).is_ready());
     }
 }

@@ -42,6 +42,8 @@ impl Waiting<'_> {
             saves: Vec::new(),
             guessed: false,
             held: false,
+            cause: None,
+            barred: false,
         }
     }
 

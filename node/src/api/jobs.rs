@@ -3,6 +3,8 @@
 use axum::extract::Request;
 use krake_answers::decisions::JobWhy;
 use krake_kube_api::service::asked::Asked;
+use krake_model::command::Action;
+use krake_model::jobs::title_of;
 use krake_model::jobs::{JobState, JobStatus};
 use krake_model::keys::JOB_LABEL;
 use krake_model::plain::{app_of, app_of_job};
@@ -11,10 +13,17 @@ use krake_node_catalog::catalog::{self, Catalog};
 use krake_node_catalog::clock::now;
 use krake_node_catalog::records;
 use krake_node_objects::plain::jobs;
+use krake_owner::world::World as _;
+use krake_placement::decide::SiteState;
 use krake_plain::batch::Placed;
 use krake_plain::batch::child::{self, Inheritance, Shared};
 use krake_plain::batch::dispatch::{Child, Job};
+use krake_plain::batch::width;
+use krake_spec::constraint;
+use krake_workload::jobs::JobSettings;
+use krake_workload::jobs::peers::narrowed;
 use krake_workload::jobs::{JobKind, JobView, Progress};
+use krake_workload::needs::needs_of;
 use krake_workload::shipped::origin;
 use krake_workload::{list, title};
 use serde::Deserialize as _;
@@ -68,7 +77,7 @@ fn turn(parts: &ApiParts, app: &AppKey, (job, own): (&Value, &Job)) -> (String, 
         });
     let open = open.filter_map(|(key, entry)| {
         let job = Job::of(&catalog::parse(&key, &entry)?, entry.created.number());
-        Some((records::object_names(&key).1, job))
+        Some((jobs::label_of(&key), job))
     });
     let ahead = open.filter(|(_, one)| {
         !one.is_over && one.progress == Progress::Waiting && one.turn < own.turn
@@ -90,8 +99,9 @@ fn turn(parts: &ApiParts, app: &AppKey, (job, own): (&Value, &Job)) -> (String, 
         };
         return (waits, Some(app.clone()));
     }
+    let could_fit = |job: &Value| parts.store.quotas.refusal_of_job(namespace, job).is_none();
     let wanted = child::application(
-        job,
+        &narrowed(job, width::least(job, &[], could_fit)),
         None,
         (&Inheritance::of(&Value::Null), &Shared::default()),
     );
@@ -113,7 +123,59 @@ fn turn(parts: &ApiParts, app: &AppKey, (job, own): (&Value, &Job)) -> (String, 
 /// What a Job waits for while a move with data lets none start.
 const MOVED: &str = "until its namespace has moved with its data";
 /// What a Job waits for that its site holds back.
-const ALLOWED: &str = "until the power limit of its namespace's site allows it";
+fn held_for(plan: &JobStatus) -> String {
+    match &plan.cause {
+        Some(cause) if plan.barred => format!("in vain at {}: {cause}", plan.site),
+        Some(cause) => format!("at {} for {cause}", plan.site),
+        None => format!("until the power limit of {} allows it", plan.site),
+    }
+}
+
+/// How a Job that cannot start at its namespace's site gets to one where it fits.
+fn way_out(parts: &ApiParts, application: &Value, job: &Value, site: &str) -> String {
+    let (moment, needs) = (
+        parts.federation.moment(),
+        needs_of(std::slice::from_ref(job)).unwrap_or_default(),
+    );
+    let of_namespace = list(&application["spec"]["placement"], "require")
+        .iter()
+        .filter_map(Value::as_str);
+    let require = Vec::from_iter(of_namespace.chain(JobSettings::of(job).require()));
+    let fits = |other: &&SiteState| {
+        let has = |device| {
+            other
+                .room
+                .as_ref()
+                .is_some_and(|room| room.others.contains_key(device))
+        };
+        let holds = |text: &&str| {
+            let parsed = constraint::parse(text, moment.definitions());
+            parsed.is_ok_and(|one| one.check(&other.labels, &other.metrics).is_ok())
+        };
+        other.target.site != site
+            && !(other.is_silent() || other.cordoned)
+            && needs.kinds.iter().all(|kind| other.kinds.contains(kind))
+            && needs.largest.fits(&other.total)
+            && needs.others.iter().all(has)
+            && require.iter().all(holds)
+    };
+    let Some(other) = moment
+        .sites()
+        .iter()
+        .find(fits)
+        .map(|other| &other.target.site)
+    else {
+        return "No other allowed site has what it needs".to_owned();
+    };
+    let (action, what) = match krake_workload::needs::has_data(application) {
+        true => (Action::CopyData(other), "its namespace with its data"),
+        false => (Action::Move(other), "its namespace"),
+    };
+    format!(
+        "{} moves {what} to a site that has what it needs",
+        application.app_view().key().command(action)
+    )
+}
 
 /// The planned start of a Job that may wait, from the status of its Application.
 fn plan_of(application: &Value, name: &str) -> Option<JobStatus> {
@@ -135,7 +197,7 @@ fn better_hour(plan: &JobStatus) -> String {
 fn explain_run(run: JobStatus, is_moving: bool) -> JobWhy {
     let (state, waits) = match run.state {
         JobState::Waiting if is_moving => ("waits", Some(MOVED.to_owned())),
-        JobState::Waiting if run.held => ("waits", Some(ALLOWED.to_owned())),
+        JobState::Waiting if run.held => ("waits", Some(held_for(&run))),
         JobState::Waiting => ("waits", Some(better_hour(&run))),
         JobState::Started => ("runs", None),
         JobState::Ended => ("has ended", None),
@@ -165,6 +227,39 @@ pub(super) fn suspended_halfway(application: &Value) -> Option<String> {
     })
 }
 
+const fn state_of(progress: Progress, is_site_silent: bool) -> &'static str {
+    match progress {
+        Progress::Running | Progress::Waiting if is_site_silent => "is in an unknown state",
+        Progress::Failed => "has failed",
+        Progress::Succeeded => "has succeeded",
+        Progress::Suspended => "is suspended",
+        Progress::Running => "runs",
+        Progress::Waiting => "waits",
+    }
+}
+
+/// What a Job waits for that its site has started.
+fn for_pods(job: JobView<'_>, namespace: &str) -> String {
+    let pods = match (job.kind, job.name()) {
+        (JobKind::Job, name) => format!("pods -n {namespace} -l job-name={name}"),
+        (kind, name) => format!("{} {name} -n {namespace}", kind.name().to_lowercase()),
+    };
+    format!("for its pods in that cluster; `kubectl describe {pods}` has their state")
+}
+
+/// Why the Job with this label is held, from the status of its Application. That lists only the
+/// first Jobs that wait, so one that `is_withheld` shares their reason.
+fn hold_of(application: &Value, name: &str, is_withheld: bool) -> Option<JobStatus> {
+    let other = || {
+        let all = list(&application["status"], "jobs").iter();
+        all.filter_map(|one| JobStatus::deserialize(one).ok())
+            .find(|one| is_withheld && !one.barred)
+    };
+    plan_of(application, name)
+        .or_else(other)
+        .filter(|one| one.held)
+}
+
 /// Explains the Job of an Application's name. Also returns the Application that says more.
 pub(super) fn explain(parts: &ApiParts, app: &AppKey) -> Option<(JobWhy, Option<AppKey>)> {
     let (federation, namespace) = (&parts.federation, &app.namespace);
@@ -175,60 +270,80 @@ pub(super) fn explain(parts: &ApiParts, app: &AppKey) -> Option<(JobWhy, Option<
     let planned = plan_of(&application, &name);
     let is_moving = defers_jobs(catalog, &app_of(namespace))
         && planned.as_ref().is_none_or(|one| one.start <= now());
-    let key = records::object_key(jobs::PLURAL, namespace, &name);
+    let key = jobs::key_of(namespace, &name);
     let Some(entry) = catalog.get(catalog.group_of(app), &key) else {
         return Some((explain_run(planned?, is_moving), None));
     };
     let job: Value = catalog::parse(&key, &entry)?;
+    let view = JobView::job(&job)?;
     let (placed, own) = (Placed::of(&job), Job::of(&job, entry.created.number()));
-    let state = match own.progress {
-        Progress::Failed => "has failed",
-        Progress::Succeeded => "has succeeded",
-        Progress::Suspended => "is suspended",
-        Progress::Running => "runs",
-        Progress::Waiting => "waits",
-    };
-    let is_sent = || {
-        let mut manifests = application.manifests().iter();
-        manifests.any(|one| origin(one).is_some_and(|(uid, _)| uid == own.uid))
-    };
+    let child = catalog.read(&records::app_key(app)).map(|(one, _)| one);
+    let running = child.as_ref().unwrap_or(&application);
+    let mut manifests = running.manifests().iter();
+    let sent = manifests.find(|one| origin(one).is_some_and(|(uid, _)| uid == own.uid));
+    let silent = running
+        .app_view()
+        .active()
+        .find(|copy| copy.is_silent() && sent.is_some());
+    let state = state_of(own.progress, silent.is_some()).to_owned();
     let site = jobs::site(&entry).map(str::to_owned);
-    // The status lists only the first of the Jobs that wait.
-    let listed = list(&application["status"], "jobs");
-    let is_held = own.progress == Progress::Waiting
-        && match &planned {
-            Some(one) => one.held,
-            None => listed.iter().any(|one| one["held"] == true) && job.view().holds("Suspended"),
-        };
+    let held = hold_of(
+        running,
+        &name,
+        site.is_none() || job.view().holds("Suspended"),
+    );
+    let held = held.as_ref().filter(|_| own.progress == Progress::Waiting);
+    let narrow = sent
+        .map(width::of)
+        .filter(|width| (1..view.width()).contains(width));
     // The move waits for the Jobs that have begun.
     let mut begun = list(&application["status"], "unready").iter();
     let is_deferred = is_moving
         && own.progress == Progress::Waiting
-        && !begun.any(|one| one["name"] == JobKind::Job.title(&name));
+        && !begun.any(|one| one["name"] == title_of(&name));
     let (waits, more) = match &placed {
         _ if own.is_over => (None, None),
-        Some(Placed::Alone) if site.is_some() => (None, Some(app.clone())),
+        _ if let Some(copy) = silent => {
+            let why = format!(
+                "for {}, which is silent; `krakectl doctor` says how to bring it back",
+                copy.site()
+            );
+            (Some(why), Some(running.app_view().key()))
+        }
+        _ if let Some(width) = narrow.filter(|_| held.is_none()) => {
+            let why = format!(
+                "for its quota, which leaves it {width} of its {} pods at once",
+                view.width()
+            );
+            (Some(why), child.is_some().then(|| app.clone()))
+        }
+        Some(Placed::Alone) if site.is_some() || held.is_some() => {
+            (held.map(held_for), Some(app.clone()))
+        }
         Some(Placed::Alone) if own.progress != Progress::Suspended => {
             let (waits, more) = turn(parts, app, (&job, &own));
             (Some(waits), more)
         }
         Some(Placed::Alone | Placed::Undecided) => (None, None),
-        Some(Placed::Stays(..)) if !is_sent() => {
+        Some(Placed::Stays(..)) if sent.is_none() => {
             let why = "until its namespace has a site, and enough is left of its quota and its limit of objects";
             (Some(why.to_owned()), None)
         }
         Some(Placed::Stays(..)) | None if is_deferred => (Some(MOVED.to_owned()), None),
-        Some(Placed::Stays(..)) | None if is_held => (Some(ALLOWED.to_owned()), None),
+        Some(Placed::Stays(..)) | None if let Some(plan) = held => {
+            let way = plan
+                .barred
+                .then(|| format!(". {}", way_out(parts, &application, &job, &plan.site)));
+            (Some(held_for(plan) + &way.unwrap_or_default()), None)
+        }
         Some(Placed::Stays(..)) | None if planned.as_ref().is_some_and(is_early) => {
             (planned.as_ref().map(better_hour), None)
         }
         // The status of the namespace's Application may be about another Job.
-        Some(Placed::Stays(..)) | None if site.is_some() => {
-            let pods = format!(
-                "for its pods in that cluster; `kubectl describe pods -n {namespace} -l job-name={name}` has their state"
-            );
-            ((own.progress == Progress::Waiting).then_some(pods), None)
-        }
+        Some(Placed::Stays(..)) | None if site.is_some() => (
+            (own.progress == Progress::Waiting).then(|| for_pods(view, namespace)),
+            None,
+        ),
         Some(Placed::Stays(..)) | None => (None, Some(app_of(namespace))),
     };
     let placed = match placed {
@@ -236,9 +351,8 @@ pub(super) fn explain(parts: &ApiParts, app: &AppKey) -> Option<(JobWhy, Option<
         None if federation.seals.holders(catalog, namespace).is_some() => {
             "with its namespace, because that is sealed".to_owned()
         }
-        None => "with its namespace, because it was adopted, or created below level 4".to_owned(),
+        None => "with its namespace, because it was adopted, or is older than the level that places it by itself".to_owned(),
     };
-    let state = state.to_owned();
     Some((
         JobWhy {
             state,

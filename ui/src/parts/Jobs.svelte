@@ -18,6 +18,8 @@
   );
 
   function start(job: (typeof jobs)[number]): string {
+    if (job.barred) return `Cannot start at ${job.site}: ${job.cause}`;
+    if (job.cause) return `Waits at ${job.site} for ${job.cause}`;
     if (job.held) return `Held by the power limit at ${job.site}`;
     const time = Date.parse(job.start);
     const isDeferred = job.app.transfer && job.state === 'Waiting' && time <= Date.now();

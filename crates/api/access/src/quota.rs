@@ -8,6 +8,8 @@ use krake_model::AppOrigin;
 use krake_model::Viewed as _;
 use krake_model::plain::is_custom_group;
 use krake_model::resources::{parse_quantity, parse_quantity_millis};
+use krake_workload::jobs::{has_end, lingers};
+use krake_workload::pods::all_pods;
 use krake_workload::pods::pods_of;
 use krake_workload::requests::{CPU, MEMORY, PODS, Requests};
 use krake_workload::scalers::scalers_of;
@@ -204,34 +206,36 @@ pub fn demand(application: &Value) -> Demand {
             let counts = objects::counts(manifest);
             combine(&mut demand.amounts, &counts, u64::saturating_add);
         }
-        let Ok(Some(pods)) = pods_of(manifest) else {
-            continue;
-        };
-        let scaled = scalers_of(manifest, manifests).map(|scaler| scaler.most);
-        let daemons = status["daemonPods"][title(manifest)].as_u64();
-        let count = copies.pods(manifest, scaled.chain(daemons).fold(pods.count, u64::max));
-        let lacks = |resource: &&str| count > 0 && !states(&pods.template["spec"], resource);
-        for resource in [CPU, MEMORY, CPU_LIMIT, MEMORY_LIMIT]
-            .into_iter()
-            .filter(lacks)
-        {
-            demand.unstated.insert(resource.to_owned());
-            if application.app_view().is_composed() {
-                let all = demand.unstated_pods.entry(resource.to_owned()).or_default();
-                all.insert(digest(&json!([title(manifest), pods.template])), count);
+        for pods in all_pods(manifest).unwrap_or_default() {
+            let scaled = scalers_of(manifest, manifests).map(|scaler| scaler.most);
+            let daemons = status["daemonPods"][title(manifest)].as_u64();
+            let count = copies.pods(manifest, scaled.chain(daemons).fold(pods.count, u64::max));
+            let lacks = |resource: &&str| count > 0 && !states(&pods.template["spec"], resource);
+            for resource in [CPU, MEMORY, CPU_LIMIT, MEMORY_LIMIT]
+                .into_iter()
+                .filter(lacks)
+            {
+                demand.unstated.insert(resource.to_owned());
+                if application.app_view().is_composed() {
+                    let all = demand.unstated_pods.entry(resource.to_owned()).or_default();
+                    all.insert(digest(&json!([title(manifest), pods.template])), count);
+                }
             }
+            if !completed.is_empty()
+                && completed.contains(&digest(manifest).into())
+                && !lingers(manifest)
+            {
+                continue;
+            }
+            let each = Requests::of(&pods.template["spec"], &Value::Null)
+                .amounts
+                .into_iter();
+            let mut each: Amounts = each.map(|(name, one)| (name.to_string(), one)).collect();
+            each.extend(limits_of_pod(&pods.template["spec"]));
+            each.values_mut()
+                .for_each(|one| *one = one.saturating_mul(count));
+            combine(&mut demand.amounts, &each, u64::saturating_add);
         }
-        if !completed.is_empty() && completed.contains(&digest(manifest).into()) {
-            continue;
-        }
-        let each = Requests::of(&pods.template["spec"], &Value::Null)
-            .amounts
-            .into_iter();
-        let mut each: Amounts = each.map(|(name, one)| (name.to_string(), one)).collect();
-        each.extend(limits_of_pod(&pods.template["spec"]));
-        each.values_mut()
-            .for_each(|one| *one = one.saturating_mul(count));
-        combine(&mut demand.amounts, &each, u64::saturating_add);
     }
     for all in machines::all(manifests).map(|machine| machine.resources()) {
         let each = [
@@ -309,10 +313,14 @@ pub fn uncounted(application: &Value) -> Vec<String> {
             "{} has a pod on each machine of its site. The quota counts one until it runs, and then all of them",
             title(manifest)
         )),
-        Ok(None) if manifest["apiVersion"].as_str().is_some_and(is_custom) => Some(format!(
-            "the quota does not count pods that an operator creates for {}",
-            title(manifest)
-        )),
+        Ok(None)
+            if manifest["apiVersion"].as_str().is_some_and(is_custom) && !has_end(manifest) =>
+        {
+            Some(format!(
+                "the quota does not count pods that an operator creates for {}",
+                title(manifest)
+            ))
+        }
         _ => None,
     };
     manifests.filter_map(why).take(WARNINGS_MAX).collect()

@@ -131,11 +131,10 @@ impl Rules<'_> {
         help: String,
         since: Option<Timestamp>,
     ) -> &mut Finding {
-        let mut finding = match self.key.job() {
+        let mut finding = match self.key.job_subject() {
             Some(job) => {
                 let namespace = &self.key.namespace;
-                let mut finding =
-                    Finding::new(format!("Job {namespace}/{job} {what}{detail}"), help);
+                let mut finding = Finding::new(format!("{job} {what}{detail}"), help);
                 finding.batch = Some((namespace.clone(), what.to_owned()));
                 finding
             }
@@ -205,7 +204,7 @@ pub fn of(app: &Value, view: &View) -> Assessment {
         key: name_of(app).unwrap_or_else(|| AppKey::new("NAMESPACE", "NAME")),
         timeout: krake_spec::ready_timeout(&app["spec"], view.ready_timeout),
         batch: Progress::of_all(manifests, status, is_current)
-            .or_else(|| Some(Progress::of_summary(app)?.0)),
+            .or_else(|| Progress::of_summary(app)),
         found: Vec::new(),
         expires: None,
         app,

@@ -1,12 +1,15 @@
 //! Plain Jobs that are placed by themselves.
 //!
+//! Pods that do not always restart, and the Jobs of operators, count as Jobs here.
+//!
 //! A new Job gets a note that says where it runs. The note is written once, and clients do not see
-//! it. A Job without one is older than level 4, adopted or sealed, and runs with its namespace.
+//! it. A Job without one is older than its level, or adopted, and runs with its namespace.
 //!
 //! - [`choice`]: whether a Job stays with its namespace
 //! - [`uses`]: the objects that a Job needs at its site
 //! - [`dispatch`]: which Jobs have an Application now
 //! - [`child`]: that Application
+//! - [`width`]: how many pods a quota leaves to a Job
 
 pub mod child;
 pub mod choice;
@@ -14,6 +17,7 @@ pub mod dispatch;
 #[cfg(test)]
 mod tests;
 pub mod uses;
+pub mod width;
 
 use std::fmt;
 
@@ -56,6 +60,10 @@ ties! {
     Operated = "operated": "it may call Services that an operator creates for {}",
     Policy = "policy": "the policy of the namespace has {}",
     Services = "services": "the namespace has Services, and the Job can start at their site",
+    Pods = "pods": "the namespace has running pods, and it can start at their site",
+    Stdin = "stdin": "a user attaches to it",
+    Cluster = "cluster": "it selects a Ray cluster",
+    Sealed = "sealed": "that is sealed",
     Unreachable = "unreachable": "the Services of the namespace resolve at no other site",
 }
 

@@ -29,6 +29,8 @@ use krake_workload::custom;
 use krake_workload::shipped::has_ended;
 use serde_json::Value;
 
+use crate::batch::Placed;
+
 pub use self::copies::{SiteCopy, Standing};
 pub(crate) use self::invalid::is_invalid;
 pub use self::rollouts::HASH;
@@ -56,6 +58,8 @@ pub struct Namespace<'a> {
     pub notes_sites: bool,
     /// The digests of the Jobs and Pods whose end the owner has recorded.
     pub ended: &'a [String],
+    /// Whether every allowed site has turned the Application down for good.
+    pub is_barred: bool,
     /// The digests of the Jobs that have failed.
     pub failed: &'a [String],
 }
@@ -108,6 +112,8 @@ pub fn reflect(namespace: Namespace<'_>, now: Timestamp) -> Changes {
             ends::show(&mut object, stored, &seen, namespace, now);
             if namespace.notes_sites && kind(stored) == "Job" {
                 jobs::show_absent(&mut object, &seen, now);
+            }
+            if namespace.notes_sites && (kind(stored) == "Job" || Placed::of(stored).is_some()) {
                 jobs::show_site(&mut object, stored, namespace);
                 invalid::fail(&mut object, namespace, now);
             }

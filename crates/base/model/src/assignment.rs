@@ -372,6 +372,9 @@ impl ObjectReport {
     pub fn has_failed(&self) -> bool {
         let mut conditions = self.status["conditions"].as_array().into_iter().flatten();
         conditions.any(|one| one["type"] == "Failed" && one["status"] == "True")
+            || self.status["phase"] == "Failed"
+            || (self.status["jobDeploymentStatus"].as_str())
+                .is_some_and(|it| it.ends_with("Failed"))
     }
 }
 

@@ -2,6 +2,7 @@
 //! the right application whatever the user's current namespace is.
 
 use crate::AppKey;
+use crate::jobs::JobKind;
 
 /// `krakectl` reads these words before a slash as the kind, and not as a namespace.
 pub const KIND_WORDS: [&str; 5] = [
@@ -40,12 +41,16 @@ impl AppKey {
     /// The command for an action on this application, in backticks.
     pub fn command(&self, action: Action<'_>) -> String {
         let Self { namespace, name } = self;
-        match (self.job(), action) {
-            (Some(job), Action::Logs) => {
+        match (self.job().as_deref().map(JobKind::split), action) {
+            (Some((JobKind::Job, job)), Action::Logs) => {
                 return format!("`krakectl logs job/{job} -n {namespace}`");
             }
-            (Some(job), Action::Why | Action::WhyInDetail | Action::Describe) => {
-                return format!("`krakectl why job {job} -n {namespace} --details`");
+            (Some((JobKind::Pod, pod)), Action::Logs) => {
+                return format!("`kubectl logs {pod} -n {namespace}`");
+            }
+            (Some((kind, job)), Action::Why | Action::WhyInDetail | Action::Describe) => {
+                let kind = kind.name().to_lowercase();
+                return format!("`krakectl why {kind} {job} -n {namespace} --details`");
             }
             _ => {}
         }
@@ -97,5 +102,22 @@ mod tests {
         }
         let job = crate::plain::app_of_job("lab", "a.1");
         assert_eq!(job.command(Action::Logs), "`krakectl logs job/a.1 -n lab`");
+    }
+
+    #[test]
+    fn work_of_each_kind_has_an_application_of_its_own() {
+        let apps = JobKind::ONCE.map(|kind| crate::plain::app_of_job("lab", &kind.label("pod.a")));
+        assert_eq!(
+            [&apps[0].name, &apps[1].name],
+            ["job_pod_a", "job__pod_pod_a"]
+        );
+        assert_eq!(
+            apps.each_ref().map(|app| app.job().unwrap()),
+            JobKind::ONCE.map(|kind| kind.label("pod.a"))
+        );
+        assert_eq!(
+            apps[2].command(Action::Why),
+            "`krakectl why jobset pod.a -n lab --details`"
+        );
     }
 }

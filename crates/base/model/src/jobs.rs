@@ -1,13 +1,135 @@
-//! Jobs that may wait for a better hour: when they start, and how a user starts them at once.
+//! The kinds of work that ends, and the Jobs that wait at a site: when they start, and how a user
+//! starts them at once.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use crate::Timestamp;
 use crate::legacy::{self, Marker};
 
 /// The most Jobs that a report or a status lists. Those that start first are listed.
 pub const LISTED_MAX: usize = 50;
+
+/// A kind of work that ends. In code and in messages, each of them is a Job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum JobKind {
+    /// Kubernetes' Job.
+    Job,
+    /// It creates a Job for each run.
+    CronJob,
+    /// A Pod that does not always restart.
+    Pod,
+    /// Several Jobs that start together.
+    JobSet,
+    /// A Ray cluster with one task.
+    RayJob,
+    /// A training of Kubeflow.
+    PyTorchJob,
+}
+
+impl JobKind {
+    /// The kinds that run once. Their plain objects can be placed by themselves.
+    pub const ONCE: [Self; 5] = [
+        Self::Job,
+        Self::Pod,
+        Self::JobSet,
+        Self::RayJob,
+        Self::PyTorchJob,
+    ];
+
+    const fn names(self) -> [&'static str; 3] {
+        match self {
+            Self::Job => ["batch/v1", "Job", "jobs"],
+            Self::CronJob => ["batch/v1", "CronJob", "cronjobs"],
+            Self::Pod => ["v1", "Pod", "pods"],
+            Self::JobSet => [
+                "jobset.x-k8s.io/v1alpha2",
+                "JobSet",
+                "jobsets.jobset.x-k8s.io",
+            ],
+            Self::RayJob => ["ray.io/v1", "RayJob", "rayjobs.ray.io"],
+            Self::PyTorchJob => ["kubeflow.org/v1", "PyTorchJob", "pytorchjobs.kubeflow.org"],
+        }
+    }
+
+    /// The kind with this name. Other API groups have kinds that are called `Job`, too.
+    pub fn named(api_version: &str, name: &str) -> Option<Self> {
+        let mut all = Self::ONCE.into_iter().chain([Self::CronJob]);
+        all.find(|kind| (kind.name(), kind.api_version()) == (name, api_version))
+    }
+
+    /// The kind of an object.
+    pub fn of(object: &Value) -> Option<Self> {
+        Self::named(object["apiVersion"].as_str()?, object["kind"].as_str()?)
+    }
+
+    /// The kind that runs once and has this name or plural, in any case and with any group.
+    pub fn of_word(word: &str) -> Option<Self> {
+        let word = word.split('.').next()?;
+        let word = word.strip_suffix('s').unwrap_or(word);
+        Self::ONCE
+            .into_iter()
+            .find(|kind| kind.name().eq_ignore_ascii_case(word))
+    }
+
+    /// Its `apiVersion`.
+    pub const fn api_version(self) -> &'static str {
+        self.names()[0]
+    }
+
+    /// Its name, such as `Job`.
+    pub const fn name(self) -> &'static str {
+        self.names()[1]
+    }
+
+    /// Its name in keys and roles.
+    pub const fn plural(self) -> &'static str {
+        self.names()[2]
+    }
+
+    /// Whether an operator runs it.
+    pub const fn is_custom(self) -> bool {
+        !matches!(self, Self::Job | Self::CronJob | Self::Pod)
+    }
+
+    /// Whether an object is of this kind.
+    pub fn is(self, object: &Value) -> bool {
+        Self::of(object) == Some(self)
+    }
+
+    /// The title of an object of this kind, such as `Job/train`.
+    pub fn title(self, name: &str) -> String {
+        format!("{}/{name}", self.name())
+    }
+
+    /// The name in a title, if that is of this kind.
+    pub fn name_in(self, title: &str) -> Option<&str> {
+        title.strip_prefix(self.name())?.strip_prefix('/')
+    }
+
+    /// What statuses and answers call an object: the name of a Job, and the title of any other kind.
+    pub fn label(self, name: &str) -> String {
+        match self {
+            Self::Job => name.to_owned(),
+            _ => self.title(name),
+        }
+    }
+
+    /// The kind and the name in a [label](Self::label).
+    pub fn split(label: &str) -> (Self, &str) {
+        let found = Self::ONCE
+            .into_iter()
+            .find_map(|kind| Some((kind, kind.name_in(label)?)));
+        found.unwrap_or((Self::Job, label))
+    }
+}
+
+/// The title for a [label](JobKind::label).
+pub fn title_of(label: &str) -> String {
+    let (kind, name) = JobKind::split(label);
+    kind.title(name)
+}
 
 /// How far a Job is that may wait.
 #[derive(
@@ -26,7 +148,7 @@ pub enum JobState {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct JobStatus {
-    /// The name of the Job.
+    /// The name of the Job. Work of another kind has that kind before it, as in `Pod/train`.
     pub name: String,
     /// The site where it runs, or is planned to run.
     pub site: String,
@@ -47,9 +169,15 @@ pub struct JobStatus {
     /// Whether that rests on a site's guess, and not on a published forecast.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub guessed: bool,
-    /// Whether it is due, and waits for the power limit of its site.
+    /// Whether it is due, and its site holds it back.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub held: bool,
+    /// Why the site holds it back. Absent for a power limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<String>,
+    /// Whether it could never start at this site.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub barred: bool,
 }
 
 impl JobStatus {
@@ -67,8 +195,16 @@ impl JobStatus {
     pub fn sentence(&self) -> String {
         let Self { name, site, .. } = self;
         let [start, deadline] = [self.start, self.deadline].map(Timestamp::to_seconds_string);
-        if self.held {
-            return format!("Job/{name} waits at {site} until the power limit there allows it");
+        let title = title_of(name);
+        match (self.held, &self.cause) {
+            (false, _) => {}
+            (true, None) => {
+                return format!("{title} waits at {site} until the power limit there allows it");
+            }
+            (true, Some(cause)) if self.barred => {
+                return format!("{title} cannot start at {site}: {cause}");
+            }
+            (true, Some(cause)) => return format!("{title} waits at {site} for {cause}"),
         }
         let verb = match self.state {
             JobState::Waiting => "starts",
@@ -78,7 +214,7 @@ impl JobStatus {
             true => "too late to finish by",
             false => "to finish by",
         };
-        let mut text = format!("Job/{name} {verb} at {site} at {start}");
+        let mut text = format!("{title} {verb} at {site} at {start}");
         if self.deadline > self.submitted {
             text = format!("{text}, {end} {deadline}");
         }

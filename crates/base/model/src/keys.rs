@@ -80,6 +80,8 @@ keys! {
             "it [may be stopped](../jobs.md#the-order-of-jobs), and waits again",
         WITH_NAMESPACE("krake.dev/with-namespace", "plain Job", User(Flag)):
             "it [runs at the site of its namespace](jobs.md#which-jobs-stay-with-their-namespace)",
+        REQUIRE("krake.dev/require", "plain Job", User(Text("constraints, with commas"))):
+            "it runs only where they hold, [beside those of its namespace](jobs.md#constraints-of-one-job)",
         FINISH_WITHIN("krake.dev/finish-within", "Job, CronJob", User(Time)):
             "it [waits for the best hour](../jobs.md), and has to be finished in this time",
         DURATION("krake.dev/duration", "Job, CronJob", User(Time)):
@@ -138,7 +140,8 @@ keys! {
         ASSIGNED("krake.dev/assigned", "plain object", Krake(Annotation)):
             "the fields that show a site's values; stored, but not shown",
         PLACED("krake.dev/placed", "plain Job", Reserved(Annotation)):
-            "whether it stays with its namespace; stored, but not shown",
+            "whether it stays with its namespace; stored, but not shown. At a site, it marks a Pod \
+            that counts as a Job",
         SITE("krake.dev/site", "plain Job", Reserved(Annotation)):
             "the site that runs it, or has run it; stored, but not shown",
         // If a Job has failed, its name follows.
@@ -189,7 +192,8 @@ keys! {
         STOPPED("krake.dev/stopped", "stopped workload", Reserved(Annotation)):
             "its number of pods before its lease ended",
         WAITING("krake.dev/waiting", "suspended Job", Reserved(Label)):
-            "it waits for [a better hour](../jobs.md), or for [power](../operate/power.md)",
+            "it waits for [a better hour](../jobs.md), or for its turn; `false` on a run of a CronJob \
+            that has had its turn",
         STARTED("krake.dev/started", "Job that has waited for its hour", Reserved(Annotation)):
             "its window, its start and its expected saving",
         ENDED_LABEL("krake.dev/ended", "Job", Reserved(Label)):

@@ -4,6 +4,7 @@
 
 use crate::AppKey;
 use crate::ids::shard_of;
+use crate::jobs::JobKind;
 
 /// The name of the Application that runs the plain objects of a namespace.
 pub const APP: &str = "objects";
@@ -19,10 +20,16 @@ pub const JOB_PREFIX: &str = "job_";
 /// The query of a list that has all Applications.
 pub const WITH_JOBS: &str = "labelSelector=krake.dev%2Fjob%21%3Dfalse";
 
-/// The Application of a plain Job that is placed by itself. A dot in the Job's name becomes `_`,
-/// because a dot ends the application's name in the names of its events.
+/// The Application of a plain Job that is placed by itself. `job` is its [label](JobKind::label).
+///
+/// A dot in the Job's name becomes `_`, because a dot ends the application's name in the names of its
+/// events. No name begins with a dot, so `job__pod_NAME` is free for a Pod.
 pub fn app_of_job(namespace: &str, job: &str) -> AppKey {
-    AppKey::new(namespace, format!("{JOB_PREFIX}{}", job.replace('.', "_")))
+    let name = match JobKind::split(job) {
+        (JobKind::Job, name) => name.to_owned(),
+        (kind, name) => format!(".{}.{name}", kind.name().to_lowercase()),
+    };
+    AppKey::new(namespace, format!("{JOB_PREFIX}{}", name.replace('.', "_")))
 }
 
 impl AppKey {
@@ -31,9 +38,21 @@ impl AppKey {
         self.name.starts_with(JOB_PREFIX)
     }
 
-    /// The name of that Job.
+    /// The [label](JobKind::label) of that Job.
     pub fn job(&self) -> Option<String> {
-        Some(self.name.strip_prefix(JOB_PREFIX)?.replace('_', "."))
+        let name = self.name.strip_prefix(JOB_PREFIX)?.replace('_', ".");
+        let other = name.strip_prefix('.').and_then(|rest| {
+            let (word, name) = rest.split_once('.')?;
+            Some(JobKind::of_word(word)?.label(name))
+        });
+        other.or(Some(name))
+    }
+
+    /// That Job in a sentence, such as `Job lab/train`.
+    pub fn job_subject(&self) -> Option<String> {
+        let job = self.job()?;
+        let (kind, name) = JobKind::split(&job);
+        Some(format!("{} {}/{name}", kind.name(), self.namespace))
     }
 
     /// Whether it runs plain objects: those of its namespace, or one Job.

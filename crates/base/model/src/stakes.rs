@@ -127,4 +127,7 @@ pub struct DisplacedJob {
     pub from: String,
     /// The site where it starts over. `None`: no site fits, so it keeps running.
     pub to: Option<String>,
+    /// Whether it fails instead, because it must not start twice.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub fails: bool,
 }

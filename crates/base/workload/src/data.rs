@@ -10,8 +10,10 @@ use krake_model::application::FailoverMode;
 use krake_model::transfer::DataMigration;
 use serde_json::Value;
 
+use crate::jobs::{JobView, has_end};
 use crate::needs::{has_data, kind_of};
 use crate::pods::spec_in;
+use crate::shipped::is_shipped;
 use crate::{is_custom, list, machines, title};
 
 /// The kind of claims.
@@ -113,6 +115,7 @@ impl Claims {
             match kind_of(manifest).as_str() {
                 "v1/PersistentVolumeClaim" => drop(claims.declared.insert(name.to_owned())),
                 "apps/v1/StatefulSet" => claims.templates.extend(templates_of(manifest)),
+                _ if has_end(manifest) && is_shipped(manifest) => {}
                 _ if manifest["apiVersion"].as_str().is_some_and(is_custom) => {
                     claims.custom.insert(title(manifest));
                 }
@@ -122,6 +125,16 @@ impl Claims {
                 .into_iter()
                 .flat_map(|(_, pod)| mounted_by(pod));
             claims.named.extend(mounted.map(str::to_owned));
+            let of_operator =
+                JobView::of(manifest).filter(|job| job.kind.is_custom() && is_shipped(manifest));
+            for pods in of_operator
+                .and_then(|job| job.pods().ok())
+                .unwrap_or_default()
+            {
+                claims
+                    .named
+                    .extend(mounted_by(&pods.template["spec"]).map(str::to_owned));
+            }
         }
         let keeping = machines::all(manifests).filter(|machine| machine.keeps_disk);
         claims.machines.extend(keeping.map(|one| one.title()));

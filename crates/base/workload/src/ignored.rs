@@ -122,22 +122,44 @@ pub fn excess(object: &Value) -> Option<String> {
 
 /// The fields in the annotation of an object, also those that cannot be ignored. Paths beyond the
 /// limits are left out, because an older node may have stored them. Without the annotation, it
-/// is the field that the label of a queue stands for.
+/// is the field by which a queue suspends it.
 pub fn named(object: &Value) -> Vec<Field> {
     if annotation(object).is_empty() {
-        return Vec::from_iter(of_queue(object));
+        return of_queue(object).into_iter().take(1).collect();
     }
     let paths = paths(object).filter(|path| count_steps(path) <= STEPS_MAX);
     paths.take(PATHS_MAX).map(Field::parse).collect()
 }
 
-/// The field by which the queue of a site starts and stops a Job.
-fn of_queue(object: &Value) -> Option<Field> {
+/// The fields by which the queue of a site starts and stops a Job, and those that it sets then.
+fn of_queue(object: &Value) -> Vec<Field> {
+    const AT_ADMISSION: [&str; 6] = [
+        "spec.parallelism",
+        "spec.template.metadata.annotations",
+        "spec.template.metadata.labels",
+        "spec.template.spec.nodeSelector",
+        "spec.template.spec.schedulingGates",
+        "spec.template.spec.tolerations",
+    ];
     // The items of a cluster's list have no kind, but a Job there always has a `backoffLimit`.
     let is_item = object["kind"].is_null() && !object["spec"]["backoffLimit"].is_null();
     let item = is_item.then(|| JobView::live(JobKind::Job, object));
-    let job = item.or_else(|| JobView::job(object))?;
-    job.is_queued().then(|| Field::parse("spec.suspend"))
+    let Some(job) = item
+        .or_else(|| JobView::job(object))
+        .filter(|job| job.is_queued())
+    else {
+        return Vec::new();
+    };
+    let suspend = job
+        .suspend_field()
+        .map(|at| Field::parse(&at[1..].replace('/', ".")));
+    let others = AT_ADMISSION
+        .into_iter()
+        .filter(|_| job.kind == JobKind::Job);
+    suspend
+        .into_iter()
+        .chain(others.map(Field::parse))
+        .collect()
 }
 
 /// The fields of an object that are left to its cluster.

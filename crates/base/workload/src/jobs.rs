@@ -1,8 +1,10 @@
 //! Jobs: objects that run to an end.
 
 mod ended;
+pub mod peers;
 mod progress;
 mod schedule;
+mod templates;
 mod timing;
 mod view;
 
@@ -12,10 +14,12 @@ use krake_model::ApplicationSpec;
 use serde_json::Value;
 
 pub use self::ended::ended_on;
-pub use self::progress::Progress;
+pub use self::progress::{Progress, Trouble};
 pub use self::schedule::next_run;
 pub use self::timing::{JobOutline, Schedule, Timing, known_duration};
-pub use self::view::{JobEnd, JobKind, JobSettings, JobView, QUEUE_NAME, Suspension};
+pub use krake_model::jobs::JobKind;
+
+pub use self::view::{JobEnd, JobSettings, JobView, QUEUE_NAME, REQUIRE_MAX, Suspension};
 use crate::needs::{Needs, kind_of};
 use crate::shipped::is_shipped;
 
@@ -23,7 +27,13 @@ use crate::shipped::is_shipped;
 pub const JOB: &str = "batch/v1/Job";
 
 /// The kinds of plain objects that a Job takes along, and shares with others at its site.
-pub const SHARED: [&str; 4] = ["ConfigMap", "NetworkPolicy", "Secret", "ServiceAccount"];
+pub const SHARED: [&str; 5] = [
+    "ConfigMap",
+    "NetworkPolicy",
+    "Secret",
+    "Service",
+    "ServiceAccount",
+];
 
 /// Kinds that do not run by themselves. An application of these kinds is over when its jobs are.
 const PASSIVE: [&str; 9] = [
@@ -40,7 +50,23 @@ const PASSIVE: [&str; 9] = [
 
 /// Whether an application ends: it has a job, and nothing else that keeps running.
 pub fn runs_once(needs: &Needs) -> bool {
-    needs.kinds.contains(JOB) && needs.kinds.iter().all(|kind| is_passive(kind))
+    needs.has_only_jobs
+        || needs.kinds.contains(JOB) && needs.kinds.iter().all(|kind| is_passive(kind))
+}
+
+/// Whether an application has a Job of a kind that runs once.
+pub fn has_jobs(needs: &Needs) -> bool {
+    needs.has_jobs || needs.kinds.contains(JOB)
+}
+
+/// Whether an object keeps nothing running after the end of all Jobs.
+pub fn comes_to_rest(manifest: &Value) -> bool {
+    is_passive(&kind_of(manifest)) || JobView::job(manifest).is_some()
+}
+
+/// Whether this is a Job whose pods outlast its end.
+pub fn lingers(manifest: &Value) -> bool {
+    JobView::of(manifest).is_some_and(JobView::lingers)
 }
 
 /// Whether objects of a kind, such as `v1/Secret`, keep nothing running.
@@ -60,7 +86,7 @@ pub fn is_run_once(manifest: &Value) -> bool {
 
 /// Whether this is a Job or a CronJob.
 pub fn is_batch(manifest: &Value) -> bool {
-    JobView::of(manifest).is_some()
+    matches!(JobKind::of(manifest), Some(JobKind::Job | JobKind::CronJob))
 }
 
 /// Whether this object is left out at other sites once it has ended: a Job that is marked so, or a
@@ -69,7 +95,7 @@ pub fn is_not_repeated(manifest: &Value) -> bool {
     is_run_once(manifest) || is_shipped(manifest) && has_end(manifest)
 }
 
-/// Whether this is a Job or a Pod.
+/// Whether this is a Job of a kind that runs once, or any Pod.
 pub fn has_end(manifest: &Value) -> bool {
-    matches!(kind_of(manifest).as_str(), JOB | "v1/Pod")
+    JobKind::of(manifest).is_some_and(|kind| kind != JobKind::CronJob)
 }

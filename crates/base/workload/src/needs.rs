@@ -7,9 +7,11 @@ use serde_json::Value;
 
 use crate::data::{Claims, follows};
 use crate::digest;
+use crate::jobs::peers::selects;
+use crate::jobs::{JobView, comes_to_rest};
 use crate::jobs::{has_end, is_run_once};
 use crate::machines::{Machine, is_machine};
-use crate::pods::pods_of;
+use crate::pods::{Pods, all_pods};
 use crate::requests::{CPU, MEMORY, PODS, Requests};
 use crate::scalers::{Scaler, scalers};
 use crate::{Unreadable, list};
@@ -33,6 +35,10 @@ pub struct Needs {
     pub has_data: bool,
     /// Whether a Job has `krake.dev/run-once`, so that it never starts over for a better site.
     pub once: bool,
+    /// Whether it has a Job of a kind that runs once.
+    pub has_jobs: bool,
+    /// Whether it has such a Job, and nothing that keeps running.
+    pub has_only_jobs: bool,
     /// What each Job and Pod needs, by its digest. The first entry stands for all other manifests.
     /// Empty without Jobs and Pods.
     pub runs: Vec<(String, Self)>,
@@ -121,7 +127,7 @@ impl Needs {
     fn add_pods(
         &mut self,
         manifest: &Value,
-        scaler: Option<&Scaler<'_>>,
+        (scaler, others): (Option<&Scaler<'_>>, &[Value]),
     ) -> Result<(), Unreadable> {
         if is_machine(manifest) {
             let machine = Machine::read(manifest)?;
@@ -129,9 +135,13 @@ impl Needs {
             self.largest = self.largest.max(&machine.largest());
             self.kinds.extend(machine.image_kind());
         }
-        let Some(mut pods) = pods_of(manifest)? else {
-            return Ok(());
-        };
+        all_pods(manifest)?.into_iter().try_for_each(|mut pods| {
+            pods.in_turn &= pods.count < 2 || !others.iter().any(|one| selects(one, manifest));
+            self.add(pods, scaler)
+        })
+    }
+
+    fn add(&mut self, mut pods: Pods<'_>, scaler: Option<&Scaler<'_>>) -> Result<(), Unreadable> {
         // An idle workload has to be able to wake up at its site.
         pods.count = pods.count.max(scaler.is_some_and(|it| it.to_zero).into());
         let spec = &pods.template["spec"];
@@ -171,6 +181,8 @@ pub fn needs_of(manifests: &[Value]) -> Result<Needs, Vec<(String, String)>> {
         has_data: Claims::of(manifests).has_data(),
         ..Needs::default()
     };
+    needs.has_jobs = manifests.iter().any(|one| JobView::job(one).is_some());
+    needs.has_only_jobs = needs.has_jobs && manifests.iter().all(comes_to_rest);
     let mut errors = Vec::new();
     let own = defined_kinds(manifests);
     needs
@@ -191,8 +203,12 @@ pub fn needs_of(manifests: &[Value]) -> Result<Needs, Vec<(String, String)>> {
         } else {
             needs.runs.first_mut()
         };
-        let added = part.map_or(Ok(()), |(_, part)| part.add_pods(manifest, scaler));
-        if let Err(Unreadable { path, message }) = added.and(needs.add_pods(manifest, scaler)) {
+        let added = part.map_or(Ok(()), |(_, part)| {
+            part.add_pods(manifest, (scaler, manifests))
+        });
+        if let Err(Unreadable { path, message }) =
+            added.and(needs.add_pods(manifest, (scaler, manifests)))
+        {
             errors.push((format!("spec.source.manifests[{index}]{path}"), message));
         }
     }
@@ -288,7 +304,7 @@ mod tests {
     #[test]
     fn pods_are_counted_by_kind_and_by_what_an_autoscaler_allows() {
         let count = |kind| {
-            pods_of(&workload_of(kind, 3))
+            crate::pods::pods_of(&workload_of(kind, 3))
                 .unwrap()
                 .map(|pods| pods.count)
         };

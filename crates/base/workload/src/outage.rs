@@ -30,9 +30,11 @@ pub fn lasting_pods(manifest: &Value) -> Option<&Value> {
     (pods.count > 0 && !ends).then_some(pods.template)
 }
 
-/// Whether an operator may create pods for an object.
+/// Whether an operator may keep pods running for an object.
 pub fn is_operated(manifest: &Value) -> bool {
-    custom::group_of(manifest).is_some() && !custom::is_optional(manifest)
+    custom::group_of(manifest).is_some()
+        && !custom::is_optional(manifest)
+        && !crate::jobs::has_end(manifest)
 }
 
 /// Whether manifests want pods or machines that keep running.
@@ -61,7 +63,9 @@ pub fn without_pods(manifests: &[Value], name: &str, port: Option<u16>) -> Serve
     let lasting = manifests.iter().filter_map(lasting_pods);
     let lasting = Vec::from_iter(lasting.filter(|pods| is_selected(pods)));
     if lasting.is_empty() {
-        let mut all = manifests.iter().filter_map(|one| pods_of(one).ok()?);
+        let mut all = manifests
+            .iter()
+            .flat_map(|one| crate::pods::all_pods(one).unwrap_or_default());
         return match all.any(|pods| is_selected(pods.template)) || !is_service(manifests) {
             true => ServedState::Idle,
             false if manifests.iter().any(is_operated) => ServedState::NoReadyPod,

@@ -1,5 +1,6 @@
 //! The pods that an object creates.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use serde_json::Value;
@@ -11,12 +12,12 @@ use crate::{Unreadable, quoted};
 const GRACE: Duration = Duration::from_secs(30);
 
 /// Equal pods that an object creates.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pods<'a> {
     /// Their `metadata` and `spec`.
     pub template: &'a Value,
     /// Where the object has the template, as a JSON pointer.
-    pub pointer: &'static str,
+    pub pointer: Cow<'static, str>,
     /// How many of them run at once, unless an autoscaler changes that.
     pub count: u64,
     /// Whether one runs on each machine. `count` is 1 then.
@@ -24,18 +25,26 @@ pub struct Pods<'a> {
     /// Whether they can wait for each other's capacity: they end, and have no `subdomain` under
     /// which they call each other.
     pub in_turn: bool,
+    /// The label that tells them from the other pods of their object, if that has several templates.
+    pub label: Option<(&'static str, String)>,
 }
 
 impl<'a> Pods<'a> {
     /// The pods of a template, if the object has one there.
-    pub(crate) fn at(object: &'a Value, pointer: &'static str, count: u64) -> Option<Self> {
-        let template = object.pointer(pointer)?;
+    pub(crate) fn at(
+        object: &'a Value,
+        pointer: impl Into<Cow<'static, str>>,
+        count: u64,
+    ) -> Option<Self> {
+        let pointer = pointer.into();
+        let template = object.pointer(&pointer)?;
         (!template["spec"].is_null()).then(|| Self {
             template,
             pointer,
             count,
             everywhere: object["kind"] == "DaemonSet",
             in_turn: false,
+            label: None,
         })
     }
 }
@@ -70,9 +79,20 @@ pub fn pods_of(manifest: &Value) -> Result<Option<Pods<'_>>, Unreadable> {
             count(manifest, "/spec/replicas")?.unwrap_or(1),
         ),
         ("apps/v1", "DaemonSet") => ("/spec/template", 1),
-        _ => return JobView::of(manifest).map_or(Ok(None), JobView::pods),
+        _ => {
+            let job = JobView::of(manifest).filter(|job| !job.kind.is_custom());
+            return job.map_or(Ok(None), |job| Ok(job.pods()?.pop()));
+        }
     };
     Ok(Pods::at(manifest, pointer, count))
+}
+
+/// The same for all kinds whose pods are known. An operator's Job has several templates.
+///
+/// # Errors
+/// When a number is invalid.
+pub fn all_pods(manifest: &Value) -> Result<Vec<Pods<'_>>, Unreadable> {
+    JobView::of(manifest).map_or_else(|| pods_of(manifest).map(Vec::from_iter), JobView::pods)
 }
 
 /// The spec of pods in an object of any kind, with its JSON pointer. Custom kinds often have it

@@ -6,6 +6,7 @@ use krake_model::legacy::{self, BLAME, Marker};
 use serde_json::{Value, json};
 
 use crate::custom;
+use crate::jobs::JobView;
 use crate::jobs::{JobEnd, JobKind};
 use crate::{list, title};
 
@@ -77,7 +78,7 @@ pub fn has_ended_as(kind: &str, object: &Value) -> bool {
                     Some("Never" | "OnFailure")
                 )
         }
-        _ => false,
+        _ => JobView::job(object).is_some_and(|job| job.end().is_some()),
     }
 }
 
@@ -101,6 +102,14 @@ fn drop_assigned(object: &mut Value) {
     }
 }
 
+/// The field of a plain object after whose seconds the federation deletes it. An operator's Job
+/// without a note is older than that rule.
+pub fn ttl_field(object: &Value) -> Option<&'static str> {
+    let job = JobView::of(object)?;
+    job.ttl_field()
+        .filter(|_| job.kind == JobKind::Job || object.view().has(PLACED))
+}
+
 /// The manifest that sites get of a stored plain object.
 pub fn manifest_of(object: &Value) -> Value {
     let mut manifest = object.clone();
@@ -109,8 +118,12 @@ pub fn manifest_of(object: &Value) -> Value {
     let mut annotations = own["annotations"].as_object().cloned().unwrap_or_default();
     annotations.remove(ASSIGNED);
     annotations.remove(REVISION);
-    if object["kind"] == "Job" {
+    let is_noted = annotations.contains_key(PLACED);
+    if object["kind"] == "Job" || is_noted {
         annotations.retain(|key, _| key != PLACED && key != SITE);
+    }
+    if is_noted && JobKind::Pod.is(object) {
+        annotations.insert(PLACED.to_owned(), "true".into());
     }
     annotations.remove("kubectl.kubernetes.io/last-applied-configuration");
     let refusal = annotations.get(REFUSED).and_then(Value::as_str);
@@ -128,10 +141,11 @@ pub fn manifest_of(object: &Value) -> Value {
     if let Some(labels) = own.get("labels") {
         manifest["metadata"]["labels"] = labels.clone();
     }
-    let is_job = JobKind::Job.is(object);
-    if let (true, Some(Value::Object(spec))) = (is_job, manifest.get_mut("spec")) {
-        // The federation removes the Job. Its site might do so before it has reported the end.
-        spec.remove("ttlSecondsAfterFinished");
+    // The federation removes the Job. Its site might do so before it has reported the end.
+    if let Some((parent, field)) = ttl_field(object).and_then(|at| at.rsplit_once('/'))
+        && let Some(Value::Object(fields)) = manifest.pointer_mut(parent)
+    {
+        fields.remove(field);
     }
     if let Some(fields) = manifest.as_object_mut() {
         fields.remove("status");

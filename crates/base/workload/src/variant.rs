@@ -15,7 +15,7 @@ use crate::pods::pods_of;
 use crate::{digest, list, patch, title};
 
 /// The variable in which containers find the name of their site.
-const SITE: &str = "KRAKE_SITE";
+pub const SITE: &str = "KRAKE_SITE";
 
 /// The digest of a bundle.
 pub fn bundle_digest(bundle: &Bundle) -> String {

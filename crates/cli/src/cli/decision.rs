@@ -8,7 +8,9 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use krake_model::application::{CopyRole, CopyState, CopyStatus};
+use krake_model::command::Action;
 use krake_model::decision::{Candidate, DecisionRecord, Outcome as Decided, Part, Term, Verdict};
+use krake_model::jobs::JobKind;
 use krake_model::plain::{APP, app_of, app_of_job};
 use krake_model::{AppKey, Timestamp};
 use serde_json::json;
@@ -423,7 +425,9 @@ pub async fn why(session: &Session, arguments: &WhyArgs) -> Outcome {
         .split_once('/')
         .unwrap_or((session.namespace.as_str(), word));
     let mut app = match &arguments.job {
-        Some(job) if names_jobs(word) => app_of_job(&session.namespace, job),
+        Some(job) if let Some(kind) = JobKind::of_word(word) => {
+            app_of_job(&session.namespace, &kind.label(job))
+        }
         Some(_) => {
             let report = Report::new(
                 Exit::Usage,
@@ -449,8 +453,10 @@ pub async fn why(session: &Session, arguments: &WhyArgs) -> Outcome {
     let mut answer = ask(&app).await;
     // `job/NAME` also names an application in a namespace `job`, and that comes first.
     let is_unknown = |error: &ClientError| error.is_not_found() || error.is_forbidden();
-    if word.contains('/') && names_jobs(namespace) && answer.as_ref().is_err_and(is_unknown) {
-        app = app_of_job(&session.namespace, name);
+    if let Some(kind) = JobKind::of_word(namespace).filter(|_| word.contains('/'))
+        && answer.as_ref().is_err_and(is_unknown)
+    {
+        app = app_of_job(&session.namespace, &kind.label(name));
         answer = ask(&app).await;
     }
     if answer.as_ref().is_err_and(ClientError::is_not_found)
@@ -498,8 +504,22 @@ fn missing(app: &AppKey, error: ClientError) -> Failure {
         return error.into();
     }
     if let Some(job) = app.job() {
-        let text = format!("there is no plain Job {job} in namespace {}", app.namespace);
-        let help = "`kubectl get jobs -A` lists all; for a run of a CronJob or a Job of an application, ask about its application";
+        let (kind, name) = JobKind::split(&job);
+        let text = format!(
+            "there is no plain {} {name} in namespace {}",
+            kind.name(),
+            app.namespace
+        );
+        let help = match kind {
+            JobKind::Pod => format!(
+                "only a Pod that runs once is placed like a Job; for any other, use {}",
+                app_of(&app.namespace).command(Action::Why)
+            ),
+            _ => format!(
+                "`kubectl get {} -A` lists all; for a run of a CronJob or a Job of an application, ask about its application",
+                kind.plural()
+            ),
+        };
         return Report::new(Exit::NotFound, "not-found", text)
             .help(help)
             .into();

@@ -251,13 +251,16 @@ fn effects(app: &Value, decisions: &[DecisionRecord]) -> Vec<(Effect, String)> {
 fn warnings(Costs { data, jobs }: &Costs) -> Vec<String> {
     let mut groups = BTreeMap::<_, Vec<&str>>::new();
     for job in jobs {
-        let group = groups.entry((&job.from, &job.to)).or_default();
+        let group = groups.entry((&job.from, &job.to, job.fails)).or_default();
         group.push(&job.name);
     }
-    let of_jobs = groups.into_iter().map(|((from, to), names)| {
+    let of_jobs = groups.into_iter().map(|((from, to, fails), names)| {
         let more = if names.len() > NAMED_MAX { ", …" } else { "" };
         let named = names[..names.len().min(NAMED_MAX)].join(", ");
         let what = match (names.len(), to) {
+            (_, Some(_)) if fails => {
+                format!("these Pods stop at {from} and fail, because they do not start twice")
+            }
             (1, Some(to)) => format!("1 running Job stops at {from}, and starts over at {to}"),
             (n, Some(to)) => format!("{n} running Jobs stop at {from}, and start over at {to}"),
             (_, None) => format!("no other site fits the running Jobs at {from}, so they stay"),

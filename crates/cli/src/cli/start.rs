@@ -79,12 +79,13 @@ async fn start(
     let patch = json!({"metadata": {"annotations": {START_NOW: ids.join(",")}}});
     session.client.merge(path, &patch).await?;
     for job in meant {
-        let (name, site) = (&job.name, &job.site);
-        session.ui.out(&match job.held {
-            true => {
-                format!("Job/{name} of {title} starts when the power limit at {site} allows it")
+        let (name, site) = (krake_model::jobs::title_of(&job.name), &job.site);
+        session.ui.out(&match (job.held, &job.cause) {
+            (true, None) => {
+                format!("{name} of {title} starts when the power limit at {site} allows it")
             }
-            false => format!("Job/{name} of {title} starts now"),
+            (true, Some(_)) => job.sentence(),
+            (false, _) => format!("{name} of {title} starts now"),
         })?;
     }
     Ok(true)

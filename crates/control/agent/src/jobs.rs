@@ -1,6 +1,9 @@
 //! When the site starts the Jobs that its backend holds back.
 
 mod order;
+mod rollouts;
+mod turns;
+mod wishes;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -19,6 +22,9 @@ use krake_workload::title;
 use serde_json::Value;
 
 pub use self::order::Limits;
+pub use self::rollouts::is_stoppable;
+pub use self::turns::Turns;
+pub use self::wishes::{Way, Wish};
 
 /// What the catalog says about the Jobs of an application.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -123,7 +129,7 @@ impl Planner<'_> {
     /// The Jobs that have to be started now, and all that the owner is told of.
     ///
     /// `is_allowed` gets each Job that is due with its manifest, by priority and age. It says
-    /// whether the power limit lets the Job start. One that `is_deferred` waits for a move anyway.
+    /// whether the Job has its turn. One that `is_deferred` waits for a move anyway.
     pub fn plan_all(
         &self,
         jobs: &[TimedJob],

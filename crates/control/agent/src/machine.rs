@@ -72,8 +72,6 @@ pub struct Machine {
     reserved: Option<Epoch>,
     /// When the last repair ended, and the shortest pause before the next one.
     repair: Option<(Steady, Duration)>,
-    /// The pods that the operator's limits leave to each of its Jobs.
-    width: Option<u64>,
 }
 
 impl Machine {
@@ -185,13 +183,6 @@ impl Machine {
     /// Makes the next step apply the copy again, because it was stopped or its backend was reset.
     pub const fn restart(&mut self) {
         self.applied = None;
-    }
-
-    /// Does the same if its Jobs get another number of pods.
-    pub fn resize(&mut self, width: Option<u64>) {
-        if std::mem::replace(&mut self.width, width) != width && width.is_some() {
-            self.applied = None;
-        }
     }
 
     /// How long to wait before a repair. `None`: it starts now.

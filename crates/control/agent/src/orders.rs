@@ -128,6 +128,8 @@ pub struct Run {
     pub is_copied: bool,
     /// Whether no new run of a Job starts, because a move waits for those that run.
     pub holds_runs: bool,
+    /// Whether a copy at another site is about to replace it.
+    pub is_outgoing: bool,
     /// What the catalog says about its Jobs that may wait.
     pub jobs: JobWindows,
     /// The weights of its spec. `None`: those of the federation.
@@ -321,6 +323,7 @@ impl Records {
             has_standby: application.spec.standby.is_some(),
             is_copied: ends_transfer(assign, copy),
             holds_runs: assign.holds_runs(),
+            is_outgoing: copy.role == CopyRole::Outgoing,
             jobs: JobWindows {
                 submissions: assign.carry_over.jobs.clone(),
                 shown: application.jobs.clone(),

@@ -1,7 +1,5 @@
 //! What a site takes under a power limit, and what it gives up above one. All amounts are watts.
 
-pub mod jobs;
-
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 

@@ -17,7 +17,7 @@ use krake_driver::Workload;
 use krake_model::{AppKey, AppUid, Timestamp};
 use krake_placement::queue::{Position, Prospect, Standing, TICKET_MS, Ticket, Turn};
 use krake_workload::jobs::known_duration;
-use krake_workload::pods::pods_of;
+use krake_workload::pods::all_pods;
 use krake_workload::requests::Amounts;
 use serde_json::{Value, json};
 
@@ -105,14 +105,17 @@ impl Entry {
 
 /// A digest of all that decides where the pods of a ticket fit.
 fn shape_of(Waiter { ticket, workload }: &Waiter) -> String {
-    let pods = workload.components.iter().filter_map(|manifest| {
-        let pods = pods_of(manifest).ok()??;
+    let pods = workload
+        .components
+        .iter()
+        .flat_map(|manifest| all_pods(manifest).unwrap_or_default());
+    let pods = pods.map(|pods| {
         let mut spec = pods.template["spec"].clone();
         let containers = spec.get_mut("containers").and_then(Value::as_array_mut);
         for container in containers.into_iter().flatten() {
             *container = json!([container["resources"], container["ports"]]);
         }
-        Some(json!([pods.count, spec]))
+        json!([pods.count, spec])
     });
     let duration = known_duration(&workload.components);
     let all = json!([

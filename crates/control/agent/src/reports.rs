@@ -9,7 +9,7 @@ use krake_model::assignment::{CopyReport, ReportedState};
 use krake_model::cause::Cause;
 use krake_model::continuity::{Unready, UnreadyState};
 use krake_workload::data::Claims;
-use krake_workload::pods::pods_of;
+use krake_workload::jobs::has_end;
 use krake_workload::variant::source_digest;
 use krake_workload::{digest, title};
 use serde_json::json;
@@ -23,6 +23,23 @@ pub struct Reports<'a> {
     pub node: NodeId,
     /// The assignment.
     pub assignment: &'a Assignment,
+}
+
+/// The pods of each CronJob whose runs overlap. Quotas count them like those of a DaemonSet.
+fn overlapping(observed: &Observed) -> impl Iterator<Item = (String, u32)> {
+    let overlaps = |title: &String| {
+        observed
+            .runs
+            .iter()
+            .filter(|run| run.component == *title)
+            .count()
+            > 1
+    };
+    let all = observed
+        .widths
+        .iter()
+        .filter(move |(title, _)| overlaps(title));
+    all.map(|(title, width)| (title.clone(), u32::try_from(width.now).unwrap_or(u32::MAX)))
 }
 
 impl Reports<'_> {
@@ -63,6 +80,7 @@ impl Reports<'_> {
                 .iter()
                 .filter(|(title, _)| title.starts_with("DaemonSet/"))
                 .map(|(title, pods)| (title.clone(), *pods))
+                .chain(overlapping(observed))
                 .collect(),
             claims: observed.claims.clone(),
             volumes: self.volumes(observed),
@@ -112,24 +130,9 @@ impl Reports<'_> {
 
     /// The digest that an applied manifest has in the application.
     fn source_of(self, applied: &str) -> String {
-        let mut jobs = self
-            .assignment
-            .manifests
-            .iter()
-            .filter(|one| pods_of(one).is_ok_and(|pods| pods.is_some()));
+        let mut jobs = self.assignment.manifests.iter().filter(|one| has_end(one));
         let job = jobs.find(|manifest| digest(manifest) == applied);
         job.map_or_else(|| applied.to_owned(), source_digest)
-    }
-
-    /// The site applies the assignment later. `before` is what it has until then.
-    pub fn held(self, before: &Observed, why: String) -> CopyReport {
-        CopyReport {
-            state: ReportedState::Progressing,
-            ready: 0,
-            message: Some(why),
-            cause: Some(Cause::Other),
-            ..self.observed(before)
-        }
     }
 
     /// The site cannot run the assignment. `before` is what runs instead.

@@ -319,6 +319,13 @@ impl Reservations {
         self.promises.insert(uid, promise);
     }
 
+    /// Notes that the site itself uses a promise. It ends at `by`, unless its pods count earlier.
+    pub fn confirm(&mut self, uid: &AppUid, by: Timestamp) {
+        if let Some(promise) = self.promises.get_mut(uid) {
+            (promise.is_assigned, promise.deadline) = (true, Some(by));
+        }
+    }
+
     /// Notes that the assignment, or a part of it, was applied. The promise ends at `by`, when its
     /// pods count as used capacity. Later calls do not extend it.
     pub fn applied(&mut self, uid: &AppUid, by: Timestamp) {

@@ -30,7 +30,9 @@ fn has_ended(app: &StoredApp, memory: &Memory) -> bool {
 pub(crate) fn has_started(app: &StoredApp, memory: &Memory, target: &Target) -> bool {
     let report = memory.copies.newest(app, target);
     app.app.is_job()
-        && (report.is_some_and(ends::is_at_work) || revisions::was_ready_at(app, memory, target))
+        && (report.is_some_and(ends::is_at_work)
+            || !ends::unrepeatable(app, memory).is_empty()
+            || revisions::was_ready_at(app, memory, target))
 }
 
 /// The copy of a Job that was preempted, while its pods may still run.

@@ -8,11 +8,16 @@ use krake_model::application::{CopyRole, CopyState};
 use krake_model::assignment::{Assigned, CopyReport, ObjectReport, ReportedState};
 use krake_model::condition::{ConditionType, Reason};
 use krake_model::continuity::UnreadyState;
+use krake_model::decision::Target;
 use krake_model::jobs::JobState;
+use krake_model::jobs::title_of;
 use krake_placement::decide::{Activity, Problem};
+use krake_workload::custom::qualified;
 use krake_workload::jobs::{JobKind, JobOutline, runs_once};
 use krake_workload::needs::Needs;
 
+use crate::classify::classify;
+use crate::world::World;
 use crate::{Memory, StoredApp, continuity, revisions, transfers, volumes};
 
 /// The digests of the Jobs that have failed permanently.
@@ -21,9 +26,11 @@ pub(crate) fn failed(app: &StoredApp, memory: &Memory) -> BTreeSet<String> {
     // any report, so the result must be, too.
     let has_failed = |job: &&JobOutline| {
         let reports = memory.copies.reports.iter();
+        let (kind, name) = JobKind::split(&job.name);
+        let key = format!("{}/{name}", qualified(kind.api_version(), kind.name()));
         let mut objects = reports
             .filter(|one| one.completed.contains(&job.digest))
-            .filter_map(|one| one.objects.get(&JobKind::Job.title(&job.name)));
+            .filter_map(|one| one.objects.get(&key));
         app.status.failed_jobs.contains(&job.digest) || objects.any(ObjectReport::has_failed)
     };
     let plain = app
@@ -173,11 +180,53 @@ pub fn account(
     }
 }
 
-/// Lets a copy at another site leave out the failed Jobs that run once.
-pub(crate) fn pass_on(app: &StoredApp, memory: &Memory, next: &mut Assigned) {
+/// The Pods that exist at the application's site, and that fail if it leaves.
+pub fn unrepeatable<'a>(app: &'a StoredApp, memory: &Memory) -> Vec<&'a JobOutline> {
+    let mut pods = Vec::from_iter(app.outline.jobs.iter().filter(|job| job.starts_once));
+    if !pods.is_empty() {
+        let unready = continuity::unready(app, memory).into_iter();
+        let running = BTreeSet::from_iter(
+            unready
+                .filter(|one| one.state == UnreadyState::Running)
+                .map(|one| one.name),
+        );
+        pods.retain(|pod| running.contains(&title_of(&pod.name)));
+    }
+    pods
+}
+
+/// The digests of the Pods that must not start twice, and may have started at `site`.
+fn may_have_started(
+    app: &StoredApp,
+    memory: &Memory,
+    world: &dyn World,
+    site: &Target,
+) -> Vec<String> {
+    let is_known =
+        memory.copies.current(app, site).is_some() && !classify(app, memory, world, site).is_lost();
+    let pods = match is_known || !app.is_newest() {
+        true => unrepeatable(app, memory),
+        false => app
+            .outline
+            .jobs
+            .iter()
+            .filter(|job| job.starts_once)
+            .collect(),
+    };
+    pods.into_iter().map(|pod| pod.digest.clone()).collect()
+}
+
+/// Lets a copy at another site leave out the failed Jobs that run once, and the Pods that must not
+/// start twice.
+pub(crate) fn pass_on(app: &StoredApp, memory: &Memory, world: &dyn World, next: &mut Assigned) {
     let [old, new] =
         [app.active(), next.copy(CopyRole::Active)].map(|one| one.map(|one| &one.target));
-    let (moves, past) = (old != new, &mut next.carry_over);
+    let moves = old != new;
+    let past = &mut next.carry_over;
+    if let Some(old) = app.active().filter(|_| moves).map(|old| &old.target) {
+        past.completed
+            .extend(may_have_started(app, memory, world, old));
+    }
     for job in continuity::unready(app, memory)
         .into_iter()
         .filter(|_| moves)

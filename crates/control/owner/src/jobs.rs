@@ -246,7 +246,8 @@ pub(crate) fn events(before: &ApplicationStatus, after: &ApplicationStatus) -> V
         let mut known = before.jobs.iter();
         !known.any(|known| {
             known.id() == job.id()
-                && (waits(known), known.held) == (waits(job), job.held)
+                && (waits(known), known.held, known.barred) == (waits(job), job.held, job.barred)
+                && known.cause.is_some() == job.cause.is_some()
                 && (waits(job) || known.site == job.site)
         })
     };

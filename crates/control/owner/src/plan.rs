@@ -71,7 +71,7 @@ pub(crate) fn plan(app: &StoredApp, memory: &mut Memory, world: &dyn World) -> S
             leases::set_terms(app, &mut next);
             revisions::pass_on(app, memory, &mut next);
             continuity::pass_on(app, memory, world.now(), &mut next);
-            ends::pass_on(app, memory, &mut next);
+            ends::pass_on(app, memory, world, &mut next);
             transfers::pass_on(app, memory, &mut next);
             jobs::pass_on(app, memory, world, &mut next);
             losses::note_start(app, memory, world, &mut next);

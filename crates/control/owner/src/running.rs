@@ -6,7 +6,6 @@ use krake_model::assignment::{AssignedCopy, CopyReport, ReportedState};
 use krake_model::cause::Cause;
 use krake_model::continuity::UnreadyState;
 use krake_model::decision::{Target, Trigger};
-use krake_workload::jobs::JOB;
 
 use crate::classify::{State, classify, is_up};
 use crate::ends::{is_at_work, live_pods};
@@ -188,7 +187,7 @@ pub(crate) fn never_became_ready(app: &StoredApp, memory: &Memory, target: &Targ
         }
         Some(Cause::Image) => true,
         // A Job that has failed must not run again.
-        _ => !app.needs.kinds.contains(JOB),
+        _ => !krake_workload::jobs::has_jobs(&app.needs),
     };
     states.contains(&report.state)
         && !(is_up(report)

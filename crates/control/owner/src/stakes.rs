@@ -56,6 +56,21 @@ pub fn at_site(
             .or_else(|| is_arriving(app, supposed, site).then_some(STARTING))
             .map(|why| Stake::new(&app.app, Outcome::Moves, why)),
     };
+    let own = own.map(|mut stake| {
+        let pods = crate::ends::unrepeatable(app, &memory);
+        if let Some(first) = pods.first().filter(|_| runs_here && stake.outcome != Outcome::Stays) {
+            let more = match pods.len() {
+                1 => String::new(),
+                count => format!(" and {} more", count - 1),
+            };
+            let fails = format!("{}{more} will fail, because a Pod with `restartPolicy: Never` does not start twice", first.name);
+            stake.detail = match app.app.is_job() && stake.outcome == Outcome::Moves {
+                true => fails,
+                false => format!("{}. {fails}", stake.detail),
+            };
+        }
+        stake
+    });
     let standby = foresight::of_standby(app, &memory, supposed, site).filter(|_| !app.deleting);
     let standby = standby.map(|(outcome, detail)| Stake::of_data(&app.app, outcome, detail));
     own.into_iter().chain(standby).collect()

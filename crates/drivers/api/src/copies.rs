@@ -49,6 +49,8 @@ pub struct Workload {
     /// The capacity that its owner asks for, if that is less than all its pods need. Its Jobs then
     /// run in turn, and one that is larger than this needs capacity for only one pod.
     pub at_once: Option<krake_model::Resources>,
+    /// Set if it is only a Job of this application, which asks for capacity under its own identity.
+    pub part_of: Option<AppUid>,
 }
 
 impl Workload {
@@ -66,6 +68,7 @@ impl Workload {
             is_sealed: false,
             earlier_uses: Vec::new(),
             at_once: None,
+            part_of: None,
             jobs: BTreeMap::new(),
         }
     }
@@ -136,6 +139,10 @@ pub struct Observed {
     pub objects: BTreeMap<String, ObjectReport>,
     /// Its Jobs that may wait. Of the runs of a CronJob that have ended, it has the newest.
     pub jobs: Vec<TimedJob>,
+    /// The pods of its Jobs that exist and have not ended, and of its CronJobs, by their titles.
+    pub widths: BTreeMap<String, crate::Width>,
+    /// The runs of its CronJobs that are neither suspended nor over.
+    pub runs: Vec<crate::OpenRun>,
 }
 
 impl Observed {
@@ -165,6 +172,8 @@ impl Observed {
             continues: false,
             objects: BTreeMap::new(),
             jobs: Vec::new(),
+            widths: BTreeMap::new(),
+            runs: Vec::new(),
         }
     }
 }
@@ -268,13 +277,19 @@ pub trait Copies: Send + Sync {
     /// [`Observed::objects`].
     async fn apply(&self, workload: &Workload) -> Result<(), BackendError>;
 
-    /// Starts a Job that waits, and keeps `job` for [`TimedJob::started`]. Does nothing for any
-    /// other Job. The node does not call it during an apply of the application.
+    /// Starts a Job that waits, or lets one that runs have more pods. It keeps `plan` for
+    /// [`TimedJob::started`]. The node does not call it during an apply of the application.
     ///
     /// # Errors
     /// When the Job could not be changed.
-    async fn start_job(&self, uid: AppUid, job: &JobStatus) -> Result<(), BackendError> {
-        let message = format!("this backend runs no Jobs, such as {} of {uid}", job.name);
+    async fn start_job(
+        &self,
+        uid: AppUid,
+        name: &str,
+        _pods: Option<u64>,
+        _plan: Option<&JobStatus>,
+    ) -> Result<(), BackendError> {
+        let message = format!("this backend runs no Jobs, such as {name} of {uid}");
         Err(BackendError::new(Code::Unsupported, message))
     }
 

@@ -24,7 +24,7 @@ impl JobOrder {
         match JobView::live(JobKind::Job, live).suspension() {
             None => self.hold.is_some() && live.is_null(),
             Some(Suspension::Site) => self.hold.is_some(),
-            Some(Suspension::User | Suspension::Kueue) => self.hold == Some(Hold::Power),
+            Some(Suspension::User | Suspension::Kueue) => self.hold == Some(Hold::Turn),
             Some(Suspension::Lease) => false,
         }
     }
@@ -35,21 +35,19 @@ impl JobOrder {
 pub enum Hold {
     /// When it is new, it waits for [`crate::Copies::start_job`], which comes at its hour.
     Hour,
-    /// It also waits when its user resumes it, because the site has a power limit.
-    Power,
+    /// It waits for its turn in the site's queue, also when its user resumes it.
+    Turn,
 }
 
 /// A Job that may wait, or such a run of a CronJob.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TimedJob {
-    /// The name of the Job.
+    /// The label of the Job, such as `train` or `Pod/train`.
     pub name: String,
     /// The component that it comes from, such as `CronJob/backup`.
     pub component: String,
     /// How far it is.
     pub state: JobState,
-    /// Its `parallelism` at the backend, which may be lower than that of its manifest.
-    pub width: u64,
     /// When the backend has created it.
     pub created: Timestamp,
     /// The longest of the last successful runs of its CronJob.
@@ -60,8 +58,30 @@ pub struct TimedJob {
     pub started: Option<JobStatus>,
 }
 
+/// How many pods a Job has at a backend, or all runs of a CronJob.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+pub struct Width {
+    /// The most at once. Zero while it is suspended.
+    pub now: u64,
+    /// The most that its remaining work could use.
+    pub useful: u64,
+}
+
+/// A run of a CronJob that has pods, or may get some.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OpenRun {
+    /// The name of its Job.
+    pub name: String,
+    /// The title of its CronJob.
+    pub component: String,
+    /// When the backend has created it.
+    pub created: Timestamp,
+    /// Whether the node has started it.
+    pub is_admitted: bool,
+}
+
 /// Tells whether the federation still has a plain Job that has ended at this site. It takes the
-/// Job's namespace in the federation with its name, and the UID of its plain object.
+/// Job's namespace in the federation with its label, and the UID of its plain object.
 #[derive(Clone)]
 pub struct KeepsJob(pub std::sync::Arc<Judge>);
 

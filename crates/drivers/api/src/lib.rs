@@ -31,7 +31,7 @@ pub use self::adoption::{Adoption, Contents, Release};
 pub use self::copies::{Copies, Deletion, Fits, Observed, Phase, Survey, Trial, Workload};
 pub use self::dependents::{Alteration, Dependent, DependentKind, is_shown_as_claim};
 pub use self::instances::{Answer, Instance, Instances};
-pub use self::jobs::{Hold, JobOrder, KeepsJob, TimedJob};
+pub use self::jobs::{Hold, JobOrder, KeepsJob, OpenRun, TimedJob, Width};
 pub use self::meter::PodTime;
 pub use self::traffic::{Answered, Traffic};
 pub use self::transfers::{HeldTransfer, Side, TransferOrder, Transfers};

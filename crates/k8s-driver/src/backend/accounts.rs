@@ -10,7 +10,6 @@ use tracing::debug;
 
 use super::Inner;
 use super::instances::labelled;
-use super::jobs::job_named;
 use crate::cluster::call;
 use crate::ledger::Ledger;
 use crate::meter::{Account, KEPT_MS, now};
@@ -127,7 +126,7 @@ impl Inner {
 
     pub(super) async fn pod_times(&self) -> Result<Vec<PodTime>, BackendError> {
         self.load().await?;
-        self.watch(&job_named("")).await;
+        self.watch_jobs();
         let unread = || BackendError::new(Code::Busy, "the pods have not been read yet");
         let open = self.capacity().with_meter(|meter| {
             meter.forget(now());

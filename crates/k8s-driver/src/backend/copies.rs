@@ -140,10 +140,16 @@ impl Copies for KubernetesBackend {
         result
     }
 
-    async fn start_job(&self, uid: AppUid, job: &JobStatus) -> Result<(), BackendError> {
+    async fn start_job(
+        &self,
+        uid: AppUid,
+        name: &str,
+        pods: Option<u64>,
+        plan: Option<&JobStatus>,
+    ) -> Result<(), BackendError> {
         let inner = &self.inner();
         inner.load().await?;
-        inner.start_job(uid, job).await
+        inner.start_job(uid, name, pods, plan).await
     }
 
     async fn stop_job(&self, uid: AppUid, name: &str) -> Result<(), BackendError> {
@@ -280,9 +286,10 @@ impl Copies for KubernetesBackend {
         inner.delete_abandoned_pods().await;
         inner.jobs.retain(&inner.known.lock());
         if inner.jobs.keeps.lock().is_some() {
-            inner.watch(&super::jobs::job_named("")).await;
+            inner.watch_jobs();
             inner.jobs.remove_ended(&inner.cluster).await;
         }
+        inner.look_at_operators().await;
         inner.look_at_snapshot_class().await;
         let spared = inner.look_at_directories().await;
         inner.remove_empty_namespaces().await.and(spared)

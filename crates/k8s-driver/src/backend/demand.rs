@@ -41,7 +41,7 @@ impl Inner {
     /// The namespace at the site in which a workload runs, or will run.
     pub(super) fn place_of(&self, workload: &Workload) -> String {
         let known = self.known.lock();
-        let known = known.get(&workload.uid);
+        let known = known.get(&workload.part_of.unwrap_or(workload.uid));
         known.map_or_else(
             || self.namespace_for(&workload.app),
             |known| known.ledger.namespace.clone(),

@@ -3,9 +3,12 @@
 
 mod cron;
 mod ended;
+mod operated;
 pub(super) mod waiting;
+pub(super) mod withheld;
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use krake_driver::KeepsJob;
@@ -25,7 +28,9 @@ pub(super) type Marks = [(&'static str, String); 2];
 pub(super) struct Jobs {
     /// The runs of each application's CronJobs, by the UID of the CronJob.
     runs: Mutex<BTreeMap<AppUid, BTreeMap<String, cron::Runs>>>,
-    /// The ended Jobs, by their namespace in the cluster and their name.
+    /// The custom objects that own a running pod which does not always restart.
+    operated: Mutex<BTreeSet<(AppUid, String)>>,
+    /// The ended Jobs, by their namespace in the cluster and their label.
     ended: Mutex<BTreeMap<(String, String), ended::Job>>,
     /// The node's judgement of these.
     pub(super) keeps: Mutex<Option<KeepsJob>>,
@@ -34,11 +39,7 @@ pub(super) struct Jobs {
 }
 
 pub(super) fn job_named(name: &str) -> ObjectRef {
-    ObjectRef {
-        api_version: "batch/v1".to_owned(),
-        kind: JobKind::Job.name().to_owned(),
-        name: name.to_owned(),
-    }
+    ObjectRef::of_job(JobKind::Job, name)
 }
 
 /// An application's objects of a kind, as the watches show them.

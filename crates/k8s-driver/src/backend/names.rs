@@ -79,7 +79,9 @@ impl Inner {
         promised: &[Arc<Workload>],
     ) -> Result<(), BackendError> {
         let place = self.place_of(workload);
-        if is_plain(workload) && self.known.lock().contains_key(&workload.uid) {
+        if workload.part_of.is_some()
+            || is_plain(workload) && self.known.lock().contains_key(&workload.uid)
+        {
             // The apply refuses the one object, and the others stay here.
             return Ok(());
         }
@@ -91,7 +93,9 @@ impl Inner {
             let name = manifest.view().try_name();
             own.iter().any(|object| name == Some(&object.name))
         };
-        let others = promised.iter().filter(|other| other.uid != workload.uid);
+        let others = promised
+            .iter()
+            .filter(|other| other.uid != workload.uid && other.part_of.is_none());
         let coming: Vec<(ObjectRef, &AppKey)> = others
             .flat_map(|other| {
                 let namesakes = other.components.iter().filter(is_namesake);

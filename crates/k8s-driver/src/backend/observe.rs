@@ -8,7 +8,7 @@ use krake_model::Viewed as _;
 use krake_model::cause::Cause;
 use krake_workload::data::{CLAIM, is_numbered, mounted_by, templates_of};
 use krake_workload::is_custom;
-use krake_workload::jobs::JobKind;
+use krake_workload::jobs::JobView;
 use krake_workload::pods::spec_in;
 use krake_workload::shipped::{has_ended_as, is_shipped};
 use serde_json::Value;
@@ -49,7 +49,7 @@ struct Hook {
 /// Kind and name of an object, and the number of pods that it should have.
 fn replicas_of(object: &ObjectRef, found: &Value) -> Option<(String, u32)> {
     let pods = readiness::replicas(&object.api_version, &object.kind, found)?;
-    Some((format!("{}/{}", object.kind, object.name), pods))
+    Some((object.title(), pods))
 }
 
 impl Known {
@@ -66,7 +66,12 @@ impl Known {
         let applied = self.applied.get(object);
         let is_it = applied.is_some_and(|applied| applied.uid == last.view().uid());
         let has_ended = self.ledger.has_finished(object) || self.ledger.has_failed(object);
-        self.drifted |= is_it && !has_ended;
+        let starts_once = object.job(last).is_some_and(JobView::starts_once);
+        match self.manifests.get(object).cloned() {
+            _ if !is_it || has_ended => {}
+            Some(digest) if starts_once => self.note_lost(object, digest),
+            _ => self.drifted = true,
+        }
     }
 
     /// Records an object that runs once, if it has ended.
@@ -430,7 +435,8 @@ impl Inner {
             unready.extend(self.unready(known, object, found.as_deref(), &health));
             // Count kinds with pods even before the object exists: the objects next to it do
             // nothing without it.
-            if WITH_PODS.contains(&object.kind.as_str()) {
+            let has_end = readiness::runs_once(&object.api_version, &object.kind);
+            if has_end || WITH_PODS.contains(&object.kind.as_str()) {
                 have_pods = true;
                 ready += health.ready;
                 wanted += health.wanted;
@@ -440,7 +446,8 @@ impl Inner {
             }
             if !health.is_ready() {
                 all = false;
-                works &= object.has_kind(JobKind::Job) && (health.ready > 0 || waits);
+                works &= found.as_deref().is_some_and(|it| object.job(it).is_some())
+                    && (health.ready > 0 || waits);
                 broken |= health.broken;
                 let capacity = self.capacity.get();
                 let why = capacity.and_then(|capacity| capacity.why_unplaced(object, namespace));
@@ -469,12 +476,10 @@ impl Inner {
             broken |= hook.health.broken;
             homeless |= hook.health.refused;
         }
-        let phase = if all {
-            Phase::Ready
-        } else if broken || known.was_ready {
-            Phase::Degraded
-        } else {
-            Phase::Progressing
+        let phase = match all {
+            true => Phase::Ready,
+            false if broken || known.was_ready => Phase::Degraded,
+            false => Phase::Progressing,
         };
         Observed {
             uid: ledger.uid,
@@ -499,7 +504,9 @@ impl Inner {
             drifted: known.drifted,
             continues: continues || known.rewirings > 0 || self.has_new_answer(ledger),
             objects: BTreeMap::new(),
-            jobs: self.jobs.timed(&self.cache, &known.ledger),
+            jobs: self.jobs.timed(&self.cache, ledger),
+            widths: self.jobs.widths(&self.cache, ledger),
+            runs: self.jobs.open_runs(ledger.uid),
         }
     }
 }

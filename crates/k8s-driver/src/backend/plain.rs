@@ -7,11 +7,13 @@ use std::time::{Duration, Instant};
 use futures::future::{BoxFuture, FutureExt, join_all};
 use futures::stream::{self, StreamExt};
 use krake_driver::{BackendError, Code, Workload};
+use krake_model::AppKey;
 use krake_model::Viewed as _;
 use krake_model::backoff::Backoff;
 use krake_workload::custom::{group_of, is_optional};
 use krake_workload::data::CLAIM;
 use krake_workload::hooks::Chart;
+use krake_workload::jobs::has_end;
 use krake_workload::jobs::{JobKind, JobView};
 use krake_workload::shipped::{blame, is_refused, is_right, is_shipped, origin};
 use krake_workload::{digest, title};
@@ -20,6 +22,7 @@ use serde_json::{Value, json};
 use super::apply::Begun;
 use super::fingerprint::Fingerprint;
 use super::jobs::waiting::order_of;
+use super::jobs::withheld::Withheld;
 use super::mirrors::is_service;
 use super::objects::reference;
 use super::ownership::taken;
@@ -117,8 +120,25 @@ pub(super) struct Plain {
     pub(super) setbacks: BTreeMap<ObjectRef, Setback>,
     /// Dropped objects that still exist.
     pub(super) going: BTreeSet<ObjectRef>,
+    /// The Jobs that wait for their turn, and are not applied meanwhile.
+    pub(super) withheld: Withheld,
     /// When another apply may get further.
     pub(super) due: Option<Instant>,
+}
+
+impl Plain {
+    /// The error of a Job that is placed by itself, and that the cluster calls invalid. Its owner
+    /// then tries the other sites, which may run another version of Kubernetes.
+    fn invalid_job(&self, app: &AppKey) -> Option<BackendError> {
+        let (_, setback) = self
+            .setbacks
+            .iter()
+            .find(|(object, _)| app.is_job() && object.has_kind(JobKind::Job))?;
+        let is_invalid = setback.is_refusal()
+            && setback.error.code == Code::Invalid
+            && !setback.error.message.contains("immutable");
+        is_invalid.then(|| BackendError::new(Code::Forbidden, &*setback.error.message))
+    }
 }
 
 /// What became of one object. An object that has ended may have no fingerprint.
@@ -129,7 +149,7 @@ impl Inner {
     pub(super) async fn apply_plain(&self, workload: &Workload) -> Result<(), BackendError> {
         let before = self.known.lock().get(&workload.uid).cloned();
         let (mut chart, mut outcomes) = (Chart::default(), BTreeMap::new());
-        let mut usable = Usable::new();
+        let (mut usable, mut withheld) = (Usable::new(), Withheld::new());
         for manifest in &workload.components {
             let object = reference(manifest)?;
             let is_listed = |known: &Known| known.ledger.objects.iter().any(|one| one.is(&object));
@@ -145,9 +165,23 @@ impl Inner {
                 let last = setback_of(before.as_ref(), &object);
                 outcomes.insert(object, Err(Setback::new(error, manifest, last)));
             } else {
-                chart.plain.push(manifest);
+                let turn = self
+                    .turn_of(workload, (&object, manifest), before.as_ref())
+                    .await?;
+                // The ledger lists a Pod only from its start on.
+                if turn.as_ref().is_none_or(|turn| turn.has_come)
+                    || before.as_ref().is_some_and(is_listed)
+                {
+                    chart.plain.push(manifest);
+                }
+                withheld.extend(turn.map(|turn| (object, turn)));
             }
         }
+        let waits = |one: &&Value| {
+            ObjectRef::of(one)
+                .and_then(|object| withheld.get(&object))
+                .is_some_and(|turn| !turn.has_come)
+        };
         let result = async {
             let begun = self.begin(workload, &chart).await?;
             let ledger = &begun.ledger;
@@ -163,6 +197,7 @@ impl Inner {
             for wave in waves(&chart.plain) {
                 let calls: Vec<BoxFuture<'_, _>> = wave
                     .into_iter()
+                    .filter(|one| !waits(one))
                     .map(|one| self.settle(workload, one, &ledger, before.as_ref()).boxed())
                     .collect();
                 let results: Vec<_> = stream::iter(calls).buffered(AT_ONCE).collect().await;
@@ -188,8 +223,13 @@ impl Inner {
         self.names.lock().note(&entry.ledger);
         let rewired = before.map_or(0, |before| before.rewirings);
         entry.rewirings = entry.rewirings.saturating_sub(rewired);
-        self.take_outcomes(entry, workload, outcomes, going);
-        Ok(())
+        withheld.retain(|object, _| !matches!(outcomes.get(object), Some(Ok(_))));
+        self.take_outcomes(entry, workload, outcomes, (going, withheld));
+        entry
+            .plain
+            .as_ref()
+            .and_then(|plain| plain.invalid_job(&workload.app))
+            .map_or(Ok(()), Err)
     }
 
     fn take_outcomes(
@@ -197,7 +237,7 @@ impl Inner {
         entry: &mut Known,
         workload: &Workload,
         mut outcomes: BTreeMap<ObjectRef, Outcome>,
-        going: BTreeSet<ObjectRef>,
+        (going, withheld): (BTreeSet<ObjectRef>, Withheld),
     ) {
         let mut setbacks = BTreeMap::new();
         entry.applied.clear();
@@ -208,7 +248,21 @@ impl Inner {
                     entry.manifests.insert(object.clone(), digest(manifest));
                     entry.applied.extend(fingerprint.map(|one| (object, one)));
                 }
-                Some((object, Err(setback))) => drop(setbacks.insert(object, setback)),
+                Some((object, Err(setback))) => {
+                    // An earlier version of a Job may still run to its end.
+                    let live = self
+                        .cache
+                        .get(workload.uid, &object, &entry.ledger.namespace);
+                    if has_end(manifest)
+                        && live
+                            .as_deref()
+                            .and_then(origin)
+                            .is_some_and(|(uid, _)| uid == setback.uid)
+                    {
+                        entry.manifests.insert(object.clone(), digest(manifest));
+                    }
+                    setbacks.insert(object, setback);
+                }
                 None => {}
             }
         }
@@ -225,6 +279,7 @@ impl Inner {
         entry.plain = Some(Plain {
             setbacks,
             going,
+            withheld,
             due,
         });
         self.look_back(entry);
@@ -288,7 +343,6 @@ impl Inner {
                 && applied.is_some_and(|applied| applied.uid == found.view().uid())
                 && !known.has_changed(object, found)
                 && (known.rewirings == 0 || !is_service(object))
-                && (order.width.is_none() || manifest["spec"]["parallelism"].as_u64() <= Some(1))
                 && (!object.has_kind(JobKind::CronJob)
                     || is_paused(found) == (order.is_paused || is_paused(manifest)))
                 && !sidecar::is_outdated(manifest, workload.pause_token.as_deref(), found)

@@ -9,6 +9,7 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 use krake_driver::{BackendError, Code, Workload};
 use krake_model::Viewed as _;
 use krake_workload::pods::pods_of;
+use krake_workload::pods::{Pods, all_pods};
 use krake_workload::{digest, list, title};
 use kube::api::{DynamicObject, ListParams, Patch, PatchParams, PostParams};
 use serde_json::{Map, Value, json};
@@ -54,14 +55,15 @@ impl Probed {
     /// A manifest with its pods as the cluster would create them, as far as that is known.
     pub(super) fn admitted(&self, namespace: &str, manifest: &Value) -> Value {
         let mut admitted = manifest.clone();
-        if let Ok(Some(pods)) = pods_of(manifest)
-            && let Some((_, answer)) = self
+        for pods in all_pods(manifest).unwrap_or_default() {
+            if let Some((_, answer)) = self
                 .specs
                 .get(&(namespace.to_owned(), digest(pods.template)))
-            && let Some(Value::Object(spec)) =
-                admitted.pointer_mut(&format!("{}/spec", pods.pointer))
-        {
-            spec.extend(serde_json::from_str::<Map<String, Value>>(answer).unwrap_or_default());
+                && let Some(Value::Object(spec)) =
+                    admitted.pointer_mut(&format!("{}/spec", pods.pointer))
+            {
+                spec.extend(serde_json::from_str::<Map<String, Value>>(answer).unwrap_or_default());
+            }
         }
         admitted
     }
@@ -157,8 +159,9 @@ impl Inner {
     pub(super) async fn probe(&self, workload: &Workload) -> Result<(), BackendError> {
         let namespace = self.place_of(workload);
         let manifests = self.to_run(workload);
-        let has_pods =
-            |manifest: &&&Value| matches!(pods_of(manifest), Ok(Some(pods)) if pods.count > 0);
+        let has_pods = |manifest: &&&Value| {
+            all_pods(manifest).is_ok_and(|all| all.iter().any(|pods| pods.count > 0))
+        };
         let pods = async {
             let with_pods: Vec<&&Value> = manifests.iter().filter(has_pods).collect();
             if with_pods.is_empty() {
@@ -254,9 +257,18 @@ impl Inner {
         manifest: &Value,
         at: &str,
     ) -> Result<(), BackendError> {
-        let Ok(Some(pods)) = pods_of(manifest) else {
-            return Ok(());
-        };
+        for pods in all_pods(manifest).unwrap_or_default() {
+            self.probe_template(workload, (manifest, &pods), at).await?;
+        }
+        Ok(())
+    }
+
+    async fn probe_template(
+        &self,
+        workload: &Workload,
+        (manifest, pods): (&Value, &Pods<'_>),
+        at: &str,
+    ) -> Result<(), BackendError> {
         let Some(mut pod) = pod_of(workload, manifest, pods.template) else {
             return Ok(());
         };
@@ -312,7 +324,7 @@ impl Inner {
                 && !OF_CLUSTER.iter().any(says)
                 && self.ensure_namespace(&own, &workload.app).await.is_ok()
             {
-                return Box::pin(self.probe_pod(workload, manifest, &own)).await;
+                return Box::pin(self.probe_template(workload, (manifest, pods), &own)).await;
             }
             return Err(BackendError::new(
                 Code::Forbidden,

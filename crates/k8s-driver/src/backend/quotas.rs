@@ -54,7 +54,7 @@ fn add(taken: &mut Taken, manifests: &[Value]) {
             .ok()
             .flatten();
         let least = scalers_of(manifest, manifests).map(|scaler| scaler.least);
-        let count = least.fold(pods.map_or(1, |pods| pods.count), u64::max);
+        let count = least.fold(pods.as_ref().map_or(1, |pods| pods.count), u64::max);
         if matches!(kind, "Job" | "CronJob") {
             continue;
         }

@@ -4,10 +4,16 @@ use std::sync::Arc;
 
 use k8s_openapi::ByteString;
 use krake_driver::{BackendError, Code, Workload};
+use krake_model::Viewed as _;
+use krake_model::keys::SOURCE;
 use krake_model::keys::{APP_ANNOTATION, MIRROR_LABEL, UID_LABEL};
 use krake_workload::custom::is_optional;
 use krake_workload::data::CLAIM;
+use krake_workload::jobs::has_end;
+use krake_workload::pods::spec_in;
 use krake_workload::scalers::{Scaler, scalers_of};
+use krake_workload::shipped::origin;
+use krake_workload::variant;
 use krake_workload::{ignored, list};
 use kube::api::{Api, DynamicObject};
 use serde_json::{Value, json};
@@ -18,6 +24,7 @@ use super::machines::keep_built;
 use super::marks::unmark;
 use super::objects::reference;
 use crate::cluster::call;
+use crate::leases::NUMBER;
 use crate::leases::number_pods;
 use crate::ledger::ObjectRef;
 use crate::movers::claims::keep_received;
@@ -59,6 +66,8 @@ impl Inner {
         keep_ignored(api, &object, &mut manifest).await?;
         obey(order_of(workload, &object), api, &object, &mut manifest).await?;
         number_pods(&mut manifest, workload.exclusive);
+        self.keep_variables(workload, (&object, namespace), api, &mut manifest)
+            .await?;
         self.fit_for_movers(workload, &mut manifest, api, namespace)
             .await?;
         if object.kind == CLAIM {
@@ -76,6 +85,64 @@ impl Inner {
         self.lower_priorities(workload, &mut manifest, api, namespace)
             .await?;
         Ok(manifest)
+    }
+
+    /// Gives a Job or a Pod that exists the variables that Krake has given it. A new policy may bring
+    /// others, but its template cannot be changed.
+    async fn keep_variables(
+        &self,
+        workload: &Workload,
+        (object, namespace): (&ObjectRef, &str),
+        api: &Api<DynamicObject>,
+        manifest: &mut Value,
+    ) -> Result<(), BackendError> {
+        let Some((at, _)) = spec_in(manifest).filter(|_| has_end(manifest)) else {
+            return Ok(());
+        };
+        let live = match self.cache.get(workload.uid, object, namespace) {
+            None if !self.cache.is_synced(&object.api_version, &object.kind) => {
+                json!(call(&object.to_string(), api.get_opt(&object.name)).await?).into()
+            }
+            found => found.unwrap_or_default(),
+        };
+        let is_it = origin(&live).map(|(uid, _)| uid) == origin(manifest).map(|(uid, _)| uid)
+            && !live.view().is_deleted();
+        let is_rendered = manifest.view().has(SOURCE) || live.view().has(SOURCE);
+        let is_ours =
+            |one: &Value| one["name"] == NUMBER || is_rendered && one["name"] == variant::SITE;
+        for key in ["containers", "initContainers"]
+            .into_iter()
+            .filter(|_| is_it)
+        {
+            let (pointer, none) = (format!("{at}/{key}"), Vec::new());
+            let theirs = live
+                .pointer(&pointer)
+                .and_then(Value::as_array)
+                .unwrap_or(&none);
+            for own in manifest
+                .pointer_mut(&pointer)
+                .and_then(Value::as_array_mut)
+                .into_iter()
+                .flatten()
+            {
+                let Some(found) = theirs.iter().find(|one| one["name"] == own["name"]) else {
+                    continue;
+                };
+                let mut env =
+                    Vec::from_iter(list(own, "env").iter().filter(|one| !is_ours(one)).cloned());
+                for (index, one) in list(found, "env")
+                    .iter()
+                    .enumerate()
+                    .filter(|(_, one)| is_ours(one))
+                {
+                    env.insert(index.min(env.len()), one.clone());
+                }
+                if env != list(own, "env") {
+                    own["env"] = env.into();
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Whether the cluster does not serve the kind of an autoscaler.

@@ -13,17 +13,13 @@ use super::{Inner, Known};
 use crate::ledger::{Ledger, ObjectRef, Progress};
 use crate::readiness::{Health, runs_once};
 
-fn title(object: &ObjectRef) -> String {
-    format!("{}/{}", object.kind, object.name)
-}
-
 /// The hook that keeps a release from being done. It has so many ready pods.
 pub(super) fn hook(ledger: &Ledger, ready: u32) -> Option<Unready> {
     let release = ledger.release.as_ref()?;
     let (name, state) = match &release.progress {
         Progress::Done => return None,
         Progress::Next => ("a hook".to_owned(), UnreadyState::Running),
-        Progress::Awaits(_, object) => (title(object), UnreadyState::Running),
+        Progress::Awaits(_, object) => (object.title(), UnreadyState::Running),
         Progress::Failed(_) => ("a hook".to_owned(), UnreadyState::Failed),
     };
     Some(Unready {
@@ -57,9 +53,12 @@ impl Inner {
                 !timed.any(|job| run["name"] == job.name && job.state == JobState::Waiting)
             });
         }
+        if self.jobs.is_operated(known.ledger.uid, object) {
+            return true;
+        }
         // A suspended Job would start over at another site. One that is placed by itself stays anyway.
         let has_progress = found["status"]["succeeded"].as_u64() > Some(0);
-        let has_work = match JobView::live(JobKind::Job, found).suspension() {
+        let has_work = match object.job(found).and_then(JobView::suspension) {
             None => true,
             Some(Suspension::Lease) => false,
             Some(Suspension::Site) => has_progress,
@@ -91,7 +90,11 @@ impl Inner {
             UnreadyState::Running
         } else if health.is_ready() {
             return None;
-        } else if health.broken && object.has_kind(JobKind::Job) {
+        } else if health.broken
+            && found.map_or(object.has_kind(JobKind::Job), |found| {
+                object.job(found).is_some()
+            })
+        {
             UnreadyState::Failed
         } else if health.broken || health.refused || has_trouble() {
             UnreadyState::Stuck
@@ -99,7 +102,7 @@ impl Inner {
             UnreadyState::Starting
         };
         Some(Unready {
-            name: title(object),
+            name: object.title(),
             state,
             ready: health.ready,
             is_outdated: health.ready > 0

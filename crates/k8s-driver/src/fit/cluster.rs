@@ -25,6 +25,9 @@ const OWN_LABELS: [&str; 3] = [
     "statefulset.kubernetes.io/pod-name",
 ];
 
+/// The label with the JobSet of a pod. Its owner is one of that JobSet's Jobs.
+pub(crate) const JOB_SET_NAME: &str = "jobset.sigs.k8s.io/jobset-name";
+
 /// Taints of machines that run the cluster itself (kubernetes.io, "Well-Known Labels, Annotations
 /// and Taints").
 const CONTROL_PLANE: [&str; 2] = [
@@ -252,8 +255,12 @@ impl Footprint {
         let above = own_name.rsplit_once('-').map(|(above, _)| above);
         self.namespace == namespace
             && match (kind, own_kind) {
-                ("Deployment", "ReplicaSet") | ("CronJob", "Job") => above == Some(name),
-                ("VirtualMachine", crate::kubevirt::INSTANCE) => name == own_name,
+                ("Deployment", "ReplicaSet") | ("CronJob", "Job") | ("RayJob", "RayCluster") => {
+                    above == Some(name)
+                }
+                ("VirtualMachine", crate::kubevirt::INSTANCE) | ("RayJob", "Job") => {
+                    name == own_name
+                }
                 _ => kind == own_kind && name == own_name,
             }
     }
@@ -286,6 +293,9 @@ impl Placed {
         labels.retain(|label, _| !OWN_LABELS.contains(&label.as_str()));
         let owner = metadata.owner_references.iter().flatten().next();
         let owner = match owner {
+            Some(_) if let Some(set) = labels.get(JOB_SET_NAME) => {
+                ("JobSet".to_owned(), set.clone())
+            }
             Some(owner) => (owner.kind.clone(), owner.name.clone()),
             None => ("Pod".to_owned(), metadata.name.clone().unwrap_or_default()),
         };

@@ -164,6 +164,13 @@ pub(super) fn running(pods: &Pods, group: &Group, demand: &Demand) -> (u64, bool
     }
     let (kind, name) = &group.object;
     let all: Vec<_> = pods.running(&demand.namespace, kind, name).collect();
+    if let Some((key, value)) = &group.label {
+        // An operator may add containers, and never replaces the pods of a Job.
+        let own = all
+            .iter()
+            .filter(|(pod, _)| pod.labels.get(*key) == Some(value));
+        return (own.map(|(_, count)| count).sum(), false);
+    }
     let count: u64 = all.iter().map(|(_, count)| count).sum();
     let others = demand.groups.iter();
     let others = others.filter(|other| other.object == group.object);

@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{NodeSelector, Toleration, TopologySpreadConstraint};
 use krake_model::{Resources, Viewed as _};
+use krake_workload::jobs::peers::selects;
 use krake_workload::list;
-use krake_workload::pods::pods_of;
+use krake_workload::pods::all_pods;
 use krake_workload::requests::Requests;
 use krake_workload::scalers::scalers_of;
 use serde::Deserialize;
@@ -107,6 +108,8 @@ pub(super) struct Group {
     pub(super) everywhere: bool,
     /// The names of the pods, if they are known beforehand.
     pub(super) names: Vec<String>,
+    /// The label that tells them from the other pods of their object.
+    pub(super) label: Option<(&'static str, String)>,
     /// What one pod requests, if the pods can run in turn.
     pub(super) in_turn: Option<Resources>,
 }
@@ -262,10 +265,10 @@ pub fn uses(manifests: &[Value], claim: &str) -> bool {
         let mut templates = list(&manifest["spec"], "volumeClaimTemplates").iter();
         let launcher = launcher(manifest);
         templates.any(|template| begins(template).is_some())
-            || pods_of(launcher.as_ref().unwrap_or(manifest))
-                .ok()
-                .flatten()
-                .is_some_and(|pods| claims(&pods.template["spec"]).any(|one| one == claim))
+            || all_pods(launcher.as_ref().unwrap_or(manifest))
+                .unwrap_or_default()
+                .iter()
+                .any(|pods| claims(&pods.template["spec"]).any(|one| one == claim))
     })
 }
 
@@ -287,41 +290,42 @@ impl Demand {
             let object = (kind, text("/metadata/name").unwrap_or_default().to_owned());
             let wrong = |error: String| format!("{} {}: {error}", object.0, object.1);
             let launcher = launcher(manifest);
-            let Some(shape) = pods_of(launcher.as_ref().unwrap_or(manifest))
-                .map_err(|error| wrong(error.message))?
-            else {
-                continue;
-            };
-            let spec = &shape.template["spec"];
-            if !list(spec, "schedulingGates").is_empty() {
-                continue;
+            let shapes = all_pods(launcher.as_ref().unwrap_or(manifest));
+            for shape in shapes.map_err(|error| wrong(error.message))? {
+                let spec = &shape.template["spec"];
+                if !list(spec, "schedulingGates").is_empty() {
+                    continue;
+                }
+                let labels: Option<Labels> =
+                    part(&shape.template["metadata"], "labels").map_err(wrong)?;
+                let pod = Pod::read(spec, labels.unwrap_or_default(), namespace, &object);
+                let mut pod = pod.map_err(wrong)?;
+                if shape.everywhere {
+                    pod.tolerate_as_daemon();
+                }
+                let reached = claims(spec).filter_map(|claim| volumes.get(claim));
+                pod.volumes = reached.flat_map(|reach| reach.0.clone()).collect();
+                if let Some(name) = spec["nodeName"].as_str() {
+                    pod.volumes.push(Machines::named(name));
+                }
+                let scaled = scalers_of(manifest, manifests).map(|scaler| scaler.needed());
+                let count = scaled.fold(shape.count, u64::max);
+                let mut group = Group {
+                    pod,
+                    count,
+                    everywhere: shape.everywhere,
+                    names: Vec::new(),
+                    in_turn: (shape.in_turn
+                        && (count < 2 || !manifests.iter().any(|one| selects(one, manifest))))
+                    .then(|| Requests::of(spec, &Value::Null).resources()),
+                    label: shape.label,
+                    object: object.clone(),
+                };
+                if group.object.0 == "StatefulSet" {
+                    groups.extend(with_volumes(&mut group, &manifest["spec"], volumes));
+                }
+                groups.push(group);
             }
-            let labels: Option<Labels> =
-                part(&shape.template["metadata"], "labels").map_err(wrong)?;
-            let pod = Pod::read(spec, labels.unwrap_or_default(), namespace, &object);
-            let mut pod = pod.map_err(wrong)?;
-            if shape.everywhere {
-                pod.tolerate_as_daemon();
-            }
-            let reached = claims(spec).filter_map(|claim| volumes.get(claim));
-            pod.volumes = reached.flat_map(|reach| reach.0.clone()).collect();
-            if let Some(name) = spec["nodeName"].as_str() {
-                pod.volumes.push(Machines::named(name));
-            }
-            let scaled = scalers_of(manifest, manifests).map(|scaler| scaler.needed());
-            let count = scaled.fold(shape.count, u64::max);
-            let mut group = Group {
-                pod,
-                count,
-                everywhere: shape.everywhere,
-                names: Vec::new(),
-                in_turn: (shape.in_turn).then(|| Requests::of(spec, &Value::Null).resources()),
-                object,
-            };
-            if group.object.0 == "StatefulSet" {
-                groups.extend(with_volumes(&mut group, &manifest["spec"], volumes));
-            }
-            groups.push(group);
         }
         groups.retain(|group| group.count > 0);
         Ok(Self {

@@ -1,7 +1,7 @@
 //! Estimates the power of an application from its requests.
 
 use krake_model::Resources;
-use krake_workload::pods::pods_of;
+use krake_workload::pods::all_pods;
 use krake_workload::requests::Requests;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -61,13 +61,12 @@ fn is_gpu(resource: &str) -> bool {
 }
 
 fn gpus_of(manifest: &Value) -> f64 {
-    let Ok(Some(pods)) = pods_of(manifest) else {
-        return 0.0;
-    };
-    let requests = Requests::of(&pods.template["spec"], &Value::Null);
-    let gpus = requests.amounts.iter();
-    let gpus = gpus.filter(|(name, _)| is_gpu(name));
-    gpus.map(|(_, count)| *count as f64).sum::<f64>() * pods.count as f64
+    let all = all_pods(manifest).unwrap_or_default().into_iter();
+    all.fold(0.0, |sum, pods| {
+        let requests = Requests::of(&pods.template["spec"], &Value::Null);
+        let gpus = requests.amounts.iter().filter(|(name, _)| is_gpu(name));
+        sum + gpus.map(|(_, count)| *count as f64).sum::<f64>() * pods.count as f64
+    })
 }
 
 /// The power that a site's computers draw for what applications request, without cooling.

@@ -18,7 +18,6 @@ use krake_spec::expose::Gateway;
 use krake_spec::home::Home;
 use krake_spec::outlook::Outlook;
 use krake_spec::several::Several;
-use krake_workload::jobs::JOB;
 use krake_workload::needs::Needs;
 
 use super::SharedMap;
@@ -223,6 +222,6 @@ impl Problem {
 
     /// Whether a Job keeps the application from moving to a better site, where it would start over.
     pub(crate) fn has_pending_job(&self) -> bool {
-        self.needs.once || !self.jobs_done && self.needs.kinds.contains(JOB)
+        self.needs.once || !self.jobs_done && krake_workload::jobs::has_jobs(&self.needs)
     }
 }

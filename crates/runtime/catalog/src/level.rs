@@ -109,6 +109,9 @@ features! {
     UnownedClaims = 4,
     /// Jobs that wait for a better hour, and `ttlAfterFinished`.
     WaitingJobs = 3,
+    /// Pods and operators' kinds that are placed like Jobs, constraints of one Job, Jobs that are
+    /// wider than their quota, and the queue for overlapping runs of CronJobs.
+    Work = 5,
 }
 
 impl Feature {

@@ -204,7 +204,7 @@ impl Checks {
         self.contents(&mut write).await?;
         self.note_job(&mut write);
         self.quota(&write).await?;
-        if write.mode != Mode::Store && write.class() == Class::Plain {
+        if write.mode != Mode::Store && matches!(write.class(), Class::Plain | Class::Custom) {
             crate::store::notes::hide(&write.kind.plural, write.object);
         }
         // This comes last, because it writes to the catalog.

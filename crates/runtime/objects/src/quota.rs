@@ -25,6 +25,7 @@ use krake_node_catalog::kinds::access::QUOTAS;
 use krake_node_catalog::records::{self, FENCE, Home, Key, USAGE};
 use krake_node_catalog::turns::{Turn, Turns};
 use krake_workload::possible;
+use krake_workload::shipped::manifest_of;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -405,6 +406,15 @@ impl Quotas {
             &Amounts::new(),
             &Demand::default(),
             &quota::demand(object),
+        )
+    }
+
+    /// The same for one plain Job.
+    pub fn refusal_of_job(&self, namespace: &str, job: &Value) -> Option<String> {
+        let source = json!({"namespace": {}, "manifests": [manifest_of(job)]});
+        self.refusal_by_itself(
+            namespace,
+            &json!({"metadata": {"name": plain::JOB_PREFIX}, "spec": {"source": source}}),
         )
     }
 

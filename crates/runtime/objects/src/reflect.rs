@@ -9,6 +9,7 @@ use krake_consensus::{Batch, Entry, Expect, Operation, ProposeError};
 use krake_model::application::{CopyState, CopyStatus};
 use krake_model::condition::EventReason;
 use krake_model::decision::Outcome;
+use krake_model::jobs::JobKind;
 use krake_model::phase::Phase;
 use krake_model::{AppKey, AppView, GroupId, NodeId, Revision, Viewed as _, plain};
 use krake_node_catalog::catalog::{self, Catalog, put};
@@ -140,9 +141,9 @@ impl Reflector {
 
 /// The Application that runs a plain object, or would run it.
 fn app_of(key: &str, entry: &Entry) -> AppKey {
-    let (namespace, name) = records::object_names(key);
+    let (namespace, _) = records::object_names(key);
     match jobs::is_apart(key, entry) {
-        true => plain::app_of_job(&namespace, &name),
+        true => plain::app_of_job(&namespace, &jobs::label_of(key)),
         false => plain::app_of(&namespace),
     }
 }
@@ -239,11 +240,14 @@ impl Reflector {
     fn entries(&self, app: &AppKey) -> Vec<(String, String, Entry)> {
         let (group, mut all) = (self.group(&app.namespace), Vec::new());
         if let Some(name) = app.job() {
-            let key = records::object_key(jobs::PLURAL, &app.namespace, &name);
+            let (plural, key) = (
+                JobKind::split(&name).0.plural(),
+                jobs::key_of(&app.namespace, &name),
+            );
             all.extend(
                 self.catalog
                     .get(group, &key)
-                    .map(|entry| (jobs::PLURAL.to_owned(), key, entry)),
+                    .map(|entry| (plural.to_owned(), key, entry)),
             );
         } else {
             for plural in custom::plain_plurals(&self.catalog, group) {
@@ -318,6 +322,7 @@ impl Reflector {
             notes_sites: Feature::Batches.is_allowed(&self.catalog),
             ended: &status.completed_jobs,
             failed: &status.failed_jobs,
+            is_barred: status.no_site_admits,
             serving: &custom::serving(&self.catalog, &Vec::from_iter(refused.map(kind_of))),
             unsuitable: &failed.map(|one| one.candidates).unwrap_or_default(),
             objects,

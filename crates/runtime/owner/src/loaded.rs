@@ -76,6 +76,8 @@ impl Loaded {
         self.app.may_hold = Feature::HeldCaptures.is_allowed(catalog);
         self.app.may_wait = Feature::WaitingJobs.is_allowed(catalog);
         self.app.may_queue = Feature::Batches.is_allowed(catalog);
+        // Older sites call an operator's Job ready while it runs, which would look like its end.
+        self.app.needs.has_only_jobs &= Feature::Work.is_allowed(catalog);
         let assign_key = records::assign_key(app);
         let placement = catalog.entry(&records::placement_key(app));
         let revision = |entry: Option<&Entry>| entry.map(|entry| entry.modified);

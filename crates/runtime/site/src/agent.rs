@@ -205,7 +205,7 @@ impl Agent {
         let storage = Storage::new(&context, &holder, &origins);
         let gateways = Gateways::new(&context, &outbox, &holder);
         let leases = Leases::new(&context, &outbox);
-        let jobs = Jobs::new(&context, &outbox, &power);
+        let jobs = Jobs::new(&context, &outbox, &power, &capacity);
         let movers = Movers::new(&context, &outbox, &holder, &assignments, &storage, key);
         let copies = Copies::new(
             &context,

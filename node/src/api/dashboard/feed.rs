@@ -32,7 +32,7 @@ type Revisions = (Revision, Option<Revision>);
 /// The revisions that were read of each application, and when its health expires.
 type Known = HashMap<String, (Revisions, Option<Timestamp>)>;
 /// The plain Jobs of a shard by their keys, each with the revision that was read.
-type Jobs = HashMap<String, (Revision, StoredJob)>;
+type Jobs = HashMap<String, (Revision, Option<StoredJob>)>;
 
 /// The model, and what was read into it.
 #[derive(Default)]
@@ -183,7 +183,7 @@ impl Feed {
 
     /// Reads the plain Jobs that have changed, and counts again if there are any.
     fn read_jobs(&mut self, catalog: &Catalog) {
-        let (prefix, mut have_changed) = (records::object_key("jobs", "", ""), false);
+        let mut have_changed = false;
         for group in catalog.shard_groups() {
             let (read_at, known) = self.jobs.entry(group).or_default();
             let revision = Some(catalog.revision(group));
@@ -191,10 +191,11 @@ impl Feed {
                 continue;
             }
             let mut before = std::mem::take(known);
-            for (key, entry) in catalog.list(group, &prefix) {
+            for (key, entry) in krake_node_objects::plain::jobs::entries_in(catalog, group, "") {
                 let same = before.remove(&key).filter(|one| one.0 == entry.modified);
                 have_changed |= same.is_none();
-                let job = same.or_else(|| Some((entry.modified, parse(&key, &entry)?)));
+                let job =
+                    same.or_else(|| Some((entry.modified, StoredJob::of(&parse(&key, &entry)?))));
                 known.extend(job.map(|job| (key, job)));
             }
             have_changed |= !before.is_empty();
@@ -202,7 +203,7 @@ impl Feed {
         }
         if have_changed {
             let all = self.jobs.values().flat_map(|(_, jobs)| jobs.values());
-            self.model.set_jobs(all.map(|(_, job)| job));
+            self.model.set_jobs(all.filter_map(|(_, job)| job.as_ref()));
         }
     }
 

@@ -1,6 +1,7 @@
 //! What a planned spec costs: the data that stays behind, and the Jobs that start over.
 
 use krake_model::ApplicationSpec;
+use krake_model::Viewed as _;
 use krake_model::decision::{DecisionRecord, Target, Trigger};
 use krake_model::plain::{APP, JOB_PREFIX};
 use krake_model::stakes::{Costs, DisplacedJob};
@@ -10,6 +11,7 @@ use krake_owner::stakes::of_change;
 use krake_owner::what_if::{Fate, Supposed};
 use krake_plain::batch::child::Inheritance;
 use krake_spec::validate;
+use krake_workload::jobs::JobView;
 use serde::Deserialize as _;
 
 use super::dry_run::key_of;
@@ -51,7 +53,11 @@ fn displaced_jobs(parts: &ApiParts, question: &Question) -> Vec<DisplacedJob> {
     let children = federation.catalog.read_all(&prefix).into_iter();
     let displaced = children.filter_map(|(_, child, _)| {
         let key = key_of(&child);
-        let mut spec = inherited.spec(Some(&child));
+        let job = child
+            .manifests()
+            .iter()
+            .find(|one| JobView::job(one).is_some())?;
+        let mut spec = inherited.spec(job, Some(&child));
         spec["source"] = child["spec"]["source"].clone();
         let spec = ApplicationSpec::deserialize(&spec).ok()?;
         let resolved = validate(&spec, namespace, &definitions, &parts.defaults).ok()?;
@@ -62,6 +68,7 @@ fn displaced_jobs(parts: &ApiParts, question: &Question) -> Vec<DisplacedJob> {
             Fate::Stops(_) => None,
         };
         Some(DisplacedJob {
+            fails: JobView::job(job)?.starts_once(),
             name: key.job()?,
             from: app.active()?.target.site.clone(),
             to,

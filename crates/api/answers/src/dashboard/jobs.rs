@@ -2,56 +2,38 @@
 
 use std::collections::BTreeMap;
 
-use serde::Deserialize;
+use krake_model::Viewed as _;
+use krake_model::keys::SITE;
+use krake_workload::jobs::{JobView, Progress};
+use serde_json::Value;
 
 use super::event::JobCounts;
 use super::scope::Scope;
 
-/// The part of a stored Job that is counted.
-#[derive(Default, Deserialize)]
-#[serde(default)]
+/// What is counted of a stored Job.
 pub struct StoredJob {
-    metadata: Metadata,
-    status: Status,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Metadata {
     namespace: String,
-    annotations: Option<Annotations>,
-}
-
-#[derive(Deserialize)]
-struct Annotations {
-    #[serde(rename = "krake.dev/site")]
     site: Option<String>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Status {
-    ready: Option<u64>,
-    conditions: Option<Vec<Condition>>,
-}
-
-#[derive(Deserialize)]
-struct Condition {
-    r#type: String,
-    status: String,
+    progress: Progress,
 }
 
 impl StoredJob {
+    /// Reads a plain object. `None` if it does not run once.
+    pub fn of(job: &Value) -> Option<Self> {
+        JobView::job(job).map(|_| Self {
+            namespace: job.view().namespace().to_owned(),
+            site: job.view().annotation(SITE).map(str::to_owned),
+            progress: Progress::of_plain(job),
+        })
+    }
+
     /// The number that it is part of.
-    fn counter<'a>(&self, counts: &'a mut JobCounts) -> &'a mut usize {
-        let mut conditions = self.status.conditions.iter().flatten();
-        let end = conditions
-            .find(|one| one.status == "True" && matches!(&*one.r#type, "Complete" | "Failed"));
-        match end {
-            Some(end) if end.r#type == "Complete" => &mut counts.succeeded,
-            Some(_) => &mut counts.failed,
-            None if self.status.ready > Some(0) => &mut counts.running,
-            None => &mut counts.waiting,
+    const fn counter<'a>(&self, counts: &'a mut JobCounts) -> &'a mut usize {
+        match self.progress {
+            Progress::Succeeded => &mut counts.succeeded,
+            Progress::Failed => &mut counts.failed,
+            Progress::Running => &mut counts.running,
+            Progress::Waiting | Progress::Suspended => &mut counts.waiting,
         }
     }
 }
@@ -60,11 +42,7 @@ impl StoredJob {
 pub(super) fn count<'a>(jobs: impl Iterator<Item = &'a StoredJob>) -> Vec<JobCounts> {
     let mut rows = BTreeMap::new();
     for job in jobs {
-        let Metadata {
-            namespace,
-            annotations,
-        } = &job.metadata;
-        let site = annotations.as_ref().and_then(|all| all.site.as_ref());
+        let (namespace, site) = (&job.namespace, job.site.as_ref());
         let row = rows.entry((namespace, site)).or_insert_with(|| JobCounts {
             namespace: namespace.clone(),
             site: site.cloned(),
@@ -101,7 +79,7 @@ mod tests {
     fn a_user_sees_the_numbers_of_the_jobs_that_it_may_list() {
         let job = |namespace: &str, site: Option<&str>, status: Value| {
             let metadata = json!({"namespace": namespace, "annotations": {"krake.dev/site": site}});
-            StoredJob::deserialize(json!({"metadata": metadata, "status": status})).unwrap()
+            StoredJob::of(&json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "status": status})).unwrap()
         };
         let has =
             |kind: &str, status: &str| json!({"conditions": [{"type": kind, "status": status}]});

@@ -4,6 +4,7 @@
 use itertools::Itertools as _;
 use krake_model::AppKey;
 use krake_model::command::Action;
+use krake_model::plain::app_of;
 use krake_workload::data::deletion::data_of;
 use krake_workload::list;
 use serde_json::Value;
@@ -71,7 +72,7 @@ fn named<T: ToString>(all: &[T], most: usize) -> String {
 }
 
 /// A number of applications with its verb, unless there are none.
-fn counted(apps: &[&AppKey], one: &str, several: &str) -> Option<String> {
+fn counted(apps: &[AppKey], one: &str, several: &str) -> Option<String> {
     match apps.len() {
         0 => None,
         1 => Some(format!("1 application {one}")),
@@ -79,14 +80,20 @@ fn counted(apps: &[&AppKey], one: &str, several: &str) -> Option<String> {
     }
 }
 
-fn keys<'a>(residents: &Residents<'a>, holds: impl Fn(&Resident) -> bool) -> Vec<&'a AppKey> {
-    let found = residents
-        .iter()
-        .filter(|(key, one)| !key.is_job() && holds(one));
-    found.map(|(key, _)| *key).collect()
+/// The applications for which something holds. A Job counts as its namespace's application.
+fn keys(residents: &Residents<'_>, holds: impl Fn(&Resident) -> bool) -> Vec<AppKey> {
+    let found = residents.iter().filter(|(_, one)| holds(one));
+    let found = found.map(|(key, _)| {
+        if key.is_job() {
+            app_of(&key.namespace)
+        } else {
+            (*key).clone()
+        }
+    });
+    found.unique().collect()
 }
 
-fn affecting<'a>(finding: Finding, apps: impl IntoIterator<Item = &'a AppKey>) -> Finding {
+fn affecting(finding: Finding, apps: impl IntoIterator<Item = AppKey>) -> Finding {
     let named = apps.into_iter().take(APPLICATIONS_MAX);
     named.fold(finding, |finding, app| finding.of(&app.to_string()))
 }
@@ -239,7 +246,10 @@ fn of_silent(status: &FederationStatus, site: &SiteStatus, residents: &Residents
         impact: impact.into_iter().flatten().collect(),
         ..Finding::new(problem, help).at(name)
     };
-    affecting(finding, [waiting, weakened, gone].concat())
+    affecting(
+        finding,
+        [waiting, weakened, gone].concat().into_iter().unique(),
+    )
 }
 
 /// The problems that a node's status shows, apart from silent sites and missing majorities.

@@ -5,19 +5,23 @@ use krake_model::application::{Condition, CopyRole};
 use krake_model::cause::WarningKind;
 use krake_model::command::Action;
 use krake_model::condition::{ConditionType, Reason};
-use krake_model::keys::SUMMARY;
+use krake_model::jobs::title_of;
+use krake_model::plain::app_of_job;
 use krake_model::{Timestamp, Viewed as _};
 use krake_workload::data::Claims;
 use krake_workload::jobs::Progress;
+use krake_workload::jobs::Trouble;
 use krake_workload::pods::pods_of;
 use krake_workload::{data, digest, list, needs, outage, title};
 use serde::Deserialize as _;
 
+use super::HealthState;
 use super::HealthState::{Degraded, Down};
 use super::Rules;
 use crate::doctor::{Severity, of_data, of_transfers};
 
 const HAS_NO_SITE: &str = "has no site";
+const VIOLATES: &str = "violates a constraint";
 
 pub(super) fn changed(condition: &Condition) -> Option<Timestamp> {
     Timestamp::deserialize(serde_json::Value::from(&*condition.last_transition_time)).ok()
@@ -72,10 +76,10 @@ impl Rules<'_> {
         let (what, help) = match (&one.kind, holds) {
             (Ready, _) => return self.readiness(one),
             (PolicyMet, false) if needs::has_data(self.app) && !data::follows(self.app) && self.status.sites.is_none() => (
-                "violates a constraint",
+                VIOLATES,
                 format!("{} moves it with its volumes; or change the constraint", self.key.command(Action::Set("--copy-data"))),
             ),
-            (PolicyMet, false) => ("violates a constraint", format!("let it move, or change the constraint; {why} has the reason of each site")),
+            (PolicyMet, false) => (VIOLATES, format!("let it move, or change the constraint; {why} has the reason of each site")),
             (WishesMet, false) if self.lacks_sites() && (self.status.is_ready() || self.is_late(since)) => (
                 "runs at fewer sites than requested",
                 format!("lower the number of sites, or relax the constraints; {why} has the reason of each site"),
@@ -212,34 +216,69 @@ impl Rules<'_> {
         }
     }
 
-    /// A plain Job beside a service has its own status, and says nothing about the service.
-    fn failed_jobs(&mut self) {
-        if let Some((_, Some(job))) = Progress::of_summary(self.app) {
-            let (namespace, summary) = (
-                &self.key.namespace,
-                &self.app["metadata"]["annotations"][SUMMARY],
-            );
-            let is_barred = summary.as_str().is_some_and(|it| it.split(' ').count() > 2);
-            let (what, help) = match is_barred {
-                true => (
-                    "a Job that no site can run",
-                    format!("`krakectl why job {job} -n {namespace}` has the reason"),
-                ),
-                false => (
-                    "a failed Job",
-                    format!(
-                        "`kubectl logs job/{job} -n {namespace}` shows its output; create the Job again, or delete it"
-                    ),
-                ),
-            };
-            let repeats = (namespace.clone(), HAS_NO_SITE.to_owned());
-            let finding = self.report(
+    /// Judges the worst of the Jobs that are placed by themselves. One that has failed beside a
+    /// service has its own status, and says nothing about the service.
+    fn jobs_elsewhere(&mut self) {
+        let Some((trouble, job)) = Trouble::of_summary(self.app) else {
+            return;
+        };
+        let (namespace, app) = (
+            self.key.namespace.clone(),
+            app_of_job(&self.key.namespace, job),
+        );
+        let mut help = format!("{} has the reason", app.command(Action::Why));
+        let (state, what, repeats) = match trouble {
+            Trouble::Lost => (
+                HealthState::Unknown,
+                "has a Job at a silent site",
+                Some("is in an unknown state"),
+            ),
+            Trouble::Barred => (
                 Degraded,
-                (&format!("has {what}"), &format!(": Job/{job}")),
+                "has a Job that no site can run",
+                Some(HAS_NO_SITE),
+            ),
+            Trouble::Violates => (
+                Degraded,
+                "has a Job that violates a constraint",
+                Some(VIOLATES),
+            ),
+            Trouble::Stuck => (
+                Degraded,
+                "has a Job whose containers do not run",
+                Some("is not ready"),
+            ),
+            Trouble::Failed if self.manifests.is_empty() => {
+                help = format!(
+                    "{} shows its output; create the Job again, or delete it",
+                    app.command(Action::Logs)
+                );
+                (Degraded, "has a failed Job", None)
+            }
+            Trouble::Failed => return,
+        };
+        let finding = self.report(state, (what, &format!(": {}", title_of(job))), help, None);
+        finding.repeats = repeats.map(|what| (namespace, what.to_owned()));
+        finding.is_symptom = trouble == Trouble::Lost;
+    }
+
+    fn failed_jobs(&mut self) {
+        self.jobs_elsewhere();
+        if let Some(job) = self.status.jobs.iter().find(|job| job.barred) {
+            let why = match self.app.app_view().is_composed() {
+                true => app_of_job(&self.key.namespace, &job.name).command(Action::Why),
+                false => self.key.command(Action::WhyInDetail),
+            };
+            let help = format!("{why} says where it would fit; or lower its requests");
+            self.report(
+                Degraded,
+                (
+                    "has a Job that cannot start",
+                    &format!(": {}", job.sentence()),
+                ),
                 help,
                 None,
             );
-            finding.repeats = is_barred.then_some(repeats);
         }
         let failed = &self.status.failed_jobs;
         if failed.is_empty() || self.app.app_view().is_composed() && self.batch.is_none() {

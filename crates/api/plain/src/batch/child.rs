@@ -4,8 +4,11 @@ use std::collections::BTreeMap;
 
 use krake_model::AppView;
 use krake_model::Viewed as _;
+use krake_model::keys::OFFER;
 use krake_model::keys::{GENERATION, JOB_LABEL, REFUSED, START_NOW};
 use krake_model::plain::app_of_job;
+use krake_workload::jobs::peers::selects;
+use krake_workload::jobs::{JobKind, JobSettings};
 use krake_workload::shipped::manifest_of;
 use krake_workload::{list, title};
 use serde_json::{Value, json};
@@ -32,6 +35,8 @@ pub struct Inheritance {
     starts_now: bool,
     /// The site of its Services, if it has some and runs.
     pub home: Option<String>,
+    /// The site of that Application, if it runs.
+    pub site: Option<String>,
     /// The sites at which the Services that Jobs may call resolve, unless that is all sites.
     pub resolving: Option<Vec<String>>,
 }
@@ -70,12 +75,13 @@ impl Inheritance {
             spec,
             starts_now: application.view().is_marked(START_NOW),
             home: home.map(|(site, _)| site.to_owned()),
+            site: active_site(application).map(|(site, _)| site.to_owned()),
             resolving: None,
         }
     }
 
     /// The spec of a Job's Application, without its source.
-    pub fn spec(&self, old: Option<&Value>) -> Value {
+    pub fn spec(&self, job: &Value, old: Option<&Value>) -> Value {
         let mut spec = self.spec.clone();
         let mut put_first = |field: &str, first: String| {
             let others = list(&spec["placement"], field)
@@ -84,8 +90,18 @@ impl Inheritance {
             let others = Vec::from_iter(others.cloned());
             spec["placement"][field] = [vec![first.into()], others].concat().into();
         };
-        if let Some(home) = &self.home {
-            put_first("home", home.clone());
+        // A Pod keeps the preference for its peers that it got at first.
+        let first = old.and_then(|old| old["spec"]["placement"]["home"][0].as_str());
+        let first = first.or(self.site.as_deref().filter(|_| old.is_none()));
+        if let Some(home) = self
+            .home
+            .as_deref()
+            .or(first.filter(|_| JobKind::Pod.is(job)))
+        {
+            put_first("home", home.to_owned());
+        }
+        for constraint in JobSettings::of(job).require() {
+            put_first("require", constraint.to_owned());
         }
         if let Some(sites) = &self.resolving {
             // A change in the Services is no reason to start a running Job again.
@@ -131,17 +147,23 @@ impl Shared {
         let manifest = |(object, revision): (&Value, u64)| {
             let mut manifest = unrefused(object);
             manifest["metadata"]["annotations"][GENERATION] = revision.to_string().into();
+            if object["kind"] == "Service" {
+                // Several sites may have it, and each only for its own pods.
+                manifest["metadata"]["annotations"][OFFER] = "false".into();
+            }
             (title(object), manifest)
         };
         Self(sent.map(manifest).collect())
     }
 
-    /// What a Job uses, and the NetworkPolicies that the namespace got after the Job.
-    fn of(&self, job: &Value) -> impl Iterator<Item = &Value> {
+    /// What a Job uses, the Services that select it, and the NetworkPolicies that came after it.
+    fn of<'a>(&'a self, job: &'a Value) -> impl Iterator<Item = &'a Value> {
         let used = uses::of(job, |name| self.0.get(name));
         let all = self.0.iter();
-        all.filter(move |(name, one)| used.contains_key(*name) || one["kind"] == "NetworkPolicy")
-            .map(|(_, one)| one)
+        all.filter(move |(name, one)| {
+            used.contains_key(*name) || one["kind"] == "NetworkPolicy" || selects(one, job)
+        })
+        .map(|(_, one)| one)
     }
 }
 
@@ -154,14 +176,15 @@ pub fn application(
 ) -> Value {
     let metadata = &job["metadata"];
     let text = |field: &str| metadata[field].as_str().unwrap_or_default();
-    let app = app_of_job(text("namespace"), text("name"));
+    let kind = JobKind::of(job).unwrap_or(JobKind::Job);
+    let app = app_of_job(text("namespace"), &kind.label(text("name")));
     // Its age in the queues and its window begin with the Job.
     let mut new = old.cloned().unwrap_or_else(|| {
         json!({"apiVersion": "krake.dev/v1", "kind": "Application",
             "metadata": {"name": app.name, "namespace": app.namespace, "generation": 0,
                 "labels": {JOB_LABEL: "true"}, "creationTimestamp": metadata["creationTimestamp"]}})
     });
-    let mut spec = inherited.spec(old);
+    let mut spec = inherited.spec(job, old);
     let manifests = Vec::from_iter(shared.of(job).cloned().chain([unrefused(job)]));
     spec["source"] = json!({"namespace": {}, "manifests": manifests});
     if spec != new["spec"] {

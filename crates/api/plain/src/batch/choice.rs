@@ -10,8 +10,15 @@ use krake_workload::data::mounted_by;
 use krake_workload::hooks::HOOK;
 use krake_workload::jobs::JobKind;
 use krake_workload::jobs::JobSettings;
+use krake_workload::jobs::JobView;
+use krake_workload::jobs::has_end;
+use krake_workload::jobs::lingers;
+use krake_workload::jobs::peers::selects;
 use krake_workload::needs::has_data;
-use krake_workload::pods::pods_of;
+use krake_workload::needs::needs_of;
+use krake_workload::pods::Pods;
+use krake_workload::pods::all_pods;
+use krake_workload::pods::spec_in;
 use krake_workload::requests::Requests;
 use krake_workload::shipped::{has_ended, manifest_of, origin};
 use krake_workload::{list, title};
@@ -42,7 +49,8 @@ fn stays(tie: Tie, subject: impl Into<String>) -> Placed {
 
 /// The note of a new Job, by its own content.
 pub fn first(job: &Value) -> Placed {
-    let (metadata, pod) = (&job["metadata"], &job["spec"]["template"]["spec"]);
+    let (metadata, templates) = (&job["metadata"], all_pods(job).unwrap_or_default());
+    let pods = || templates.iter().map(|pods| &pods.template["spec"]);
     let annotations = &metadata["annotations"];
     let is_local = |volume: &&Value| {
         let mut sources = volume.as_object().into_iter().flatten();
@@ -57,14 +65,22 @@ pub fn first(job: &Value) -> Placed {
         || annotations["cronjob.kubernetes.io/instantiate"].is_string()
     {
         stays(Tie::CronJob, "")
-    } else if let Some(claim) = mounted_by(pod).next() {
-        stays(Tie::Claim, claim)
-    } else if let Some(volume) = list(pod, "volumes").iter().find(is_local) {
-        stays(Tie::Storage, volume["name"].as_str().unwrap_or_default())
-    } else if pod["nodeName"]
-        .as_str()
-        .is_some_and(|name| !name.is_empty())
+    } else if JobView::live(JobKind::Pod, job).is_interactive() {
+        stays(Tie::Stdin, "")
+    } else if job["spec"]["clusterSelector"]
+        .as_object()
+        .is_some_and(|all| !all.is_empty())
     {
+        stays(Tie::Cluster, "")
+    } else if let Some(claim) = pods().flat_map(mounted_by).next() {
+        stays(Tie::Claim, claim)
+    } else if let Some(volume) = pods().flat_map(|pod| list(pod, "volumes")).find(is_local) {
+        stays(Tie::Storage, volume["name"].as_str().unwrap_or_default())
+    } else if pods().any(|pod| {
+        pod["nodeName"]
+            .as_str()
+            .is_some_and(|name| !name.is_empty())
+    }) {
         stays(Tie::Node, "")
     } else {
         Placed::Undecided
@@ -85,9 +101,15 @@ pub struct Free {
 impl Free {
     /// Takes the capacity for a Job, if it is certain to be there.
     fn take(&mut self, job: &Value) -> bool {
-        let Ok(Some(pods)) = pods_of(job) else {
-            return false;
-        };
+        let (mut left, all) = (self.clone(), all_pods(job).unwrap_or_default());
+        let fits = !all.is_empty() && all.iter().all(|pods| left.take_pods(pods));
+        if fits {
+            *self = left;
+        }
+        fits
+    }
+
+    fn take_pods(&mut self, pods: &Pods<'_>) -> bool {
         let pod = &pods.template["spec"];
         let (requests, count) = (Requests::of(pod, &Value::Null), pods.count.max(1));
         let each = requests.resources();
@@ -135,6 +157,8 @@ pub struct Chooser<'a> {
     /// What keeps all Jobs with the namespace.
     common: Option<Placed>,
     services: Vec<&'a Value>,
+    /// Whether an object has pods that run or are about to.
+    has_pods: bool,
     home: Home,
 }
 
@@ -154,8 +178,11 @@ impl<'a> Chooser<'a> {
             ),
         ];
         let policy = policy.into_iter().find(|(has, _)| *has);
-        let operated =
-            || sent().find(|one| group_of(one).is_some() && !is_optional(&manifest_of(one)));
+        let operated = || {
+            sent().find(|one| {
+                group_of(one).is_some() && !has_end(one) && !is_optional(&manifest_of(one))
+            })
+        };
         let common = (policy.map(|(_, what)| stays(Tie::Policy, what)))
             .or_else(|| {
                 Some(stays(
@@ -169,8 +196,8 @@ impl<'a> Chooser<'a> {
             // The Services exist nowhere until this Job takes them along.
             home = Home::Only;
         } else if let Home::OneOfSeveral(free) = &mut home {
-            for job in of_kind("Job").filter(|job| !has_ended(job)) {
-                if job["status"]["ready"].as_u64().unwrap_or(0) == 0 {
+            for job in sent().filter(|job| !has_ended(job)) {
+                if JobView::job(job).is_some_and(|job| !job.is_at_work()) {
                     free.take(job);
                 }
             }
@@ -183,27 +210,26 @@ impl<'a> Chooser<'a> {
                 .collect(),
             common,
             services,
+            has_pods: sent()
+                .any(|one| !JobKind::CronJob.is(one) && !has_ended(one) && spec_in(one).is_some()),
             home,
         }
     }
 
     /// The tie of a Job to one object.
     fn tie(&self, job: &Value) -> Option<Placed> {
-        let template = &job["spec"]["template"];
-        let selects = |service: &&&Value| {
-            let selector = service["spec"]["selector"].as_object();
-            let has = |(key, value): (&String, &Value)| {
-                // A cluster adds these labels to the pods.
-                template["metadata"]["labels"][key] == *value
-                    || key.ends_with("job-name") && job.view().name() == *value
-            };
-            selector.is_some_and(|all| !all.is_empty() && all.iter().all(has))
-        };
+        let templates = all_pods(job).unwrap_or_default();
         let binds = |binding: &&&Value| {
-            let mut subjects = list(binding, "subjects").iter();
-            subjects.any(|one| one["name"] == uses::account(&template["spec"]))
+            let mut accounts = templates
+                .iter()
+                .map(|pods| uses::account(&pods.template["spec"]));
+            accounts.any(|account| {
+                list(binding, "subjects")
+                    .iter()
+                    .any(|one| one["name"] == account)
+            })
         };
-        if let Some(service) = self.services.iter().find(selects) {
+        if let Some(service) = self.services.iter().find(|service| selects(service, job)) {
             return Some(stays(Tie::Selected, title(service)));
         } else if let Some(binding) = self.bindings.iter().find(binds) {
             return Some(stays(Tie::Role, title(binding)));
@@ -228,18 +254,51 @@ impl<'a> Chooser<'a> {
         {
             return tie;
         }
-        // Only a Job that is placed by itself gives way to others, and then finds another site.
-        let is_preemptible = JobSettings::of(job).is_preemptible();
+        // Only a Job that is placed by itself gives way to others, or has constraints of its own.
+        let settings = JobSettings::of(job);
+        let prefers_home = !settings.is_preemptible() && settings.require().is_empty();
+        let tie = match self.services.is_empty() {
+            false => Tie::Services,
+            // Workers call each other by address.
+            true if self.has_pods && JobKind::Pod.is(job) && prefers_home => Tie::Pods,
+            true => return Placed::Alone,
+        };
         match &mut self.home {
-            _ if self.services.is_empty() => Placed::Alone,
             Home::Unknown => Placed::Undecided,
             Home::Only => stays(Tie::Unreachable, ""),
-            Home::OneOfSeveral(free) => match !is_preemptible && free.take(job) {
-                true => stays(Tie::Services, ""),
+            Home::OneOfSeveral(free) => match prefers_home && free.take(job) {
+                true => stays(tie, ""),
                 false => Placed::Alone,
             },
         }
     }
+
+    /// The choice for a Job that has waited too long for the site of its namespace.
+    pub fn without_home(&self) -> Placed {
+        match self.services.is_empty() {
+            true => Placed::Alone,
+            false => stays(Tie::Unreachable, ""),
+        }
+    }
+}
+
+/// Takes out the headless Services that select only the pods of one Job which is no part of its
+/// namespace's Application. They go with that Job. `apart` reads these Jobs.
+pub fn take_own_services(
+    objects: &mut Vec<Value>,
+    apart: impl FnOnce() -> Vec<Value>,
+) -> Vec<Value> {
+    let is_headless = |one: &&Value| one["kind"] == "Service" && one["spec"]["clusterIP"] == "None";
+    let mut own = Vec::from_iter(objects.iter().filter(is_headless));
+    own.retain(|service| !objects.iter().any(|one| selects(service, one)));
+    let apart = if own.is_empty() { Vec::new() } else { apart() };
+    own.retain(|service| apart.iter().filter(|job| selects(service, job)).count() == 1);
+    let own = BTreeSet::from_iter(own.into_iter().map(title));
+    objects
+        .extract_if(.., |one| {
+            one["apiVersion"] == "v1" && own.contains(&title(one))
+        })
+        .collect()
 }
 
 fn size(object: &Value) -> usize {
@@ -265,15 +324,14 @@ pub fn yield_to_others(objects: &mut Vec<Value>, application: &Value) -> bool {
     let is_open =
         |one: &Value| Placed::of(one).is_some() && bundle::is_sent(one) && !has_ended(one);
     let is_workload = |one: &Value| {
-        !JobKind::Job.is(one) && bundle::is_sent(one) && starts_namespace(&manifest_of(one))
+        JobView::job(one).is_none() && bundle::is_sent(one) && starts_namespace(&manifest_of(one))
     };
     let size = |job: &&Value| {
-        let each = Requests::of(&job["spec"]["template"]["spec"], &Value::Null);
-        let resources = each.resources();
+        let needs = needs_of(std::slice::from_ref(*job)).unwrap_or_default();
         (
-            each.amounts.len(),
-            resources.cpu_millis,
-            resources.memory_bytes,
+            needs.others.len(),
+            needs.largest.cpu_millis,
+            needs.largest.memory_bytes,
         )
     };
     let smallest = objects.iter().filter(|one| is_open(one)).min_by_key(size);
@@ -311,7 +369,7 @@ pub fn leave_out(
     if !is_full && (new.is_empty() || is_within_quota(&all)) {
         return false;
     }
-    let yields = |one: &Value| is_full && is_noted(one) && has_ended(one);
+    let yields = |one: &Value| is_full && is_noted(one) && has_ended(one) && !lingers(one);
     let mut manifests = bundle::of(
         objects.iter().filter(|one| !is_new(one) && !yields(one)),
         before,

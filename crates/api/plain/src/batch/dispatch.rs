@@ -7,11 +7,20 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use krake_model::Viewed as _;
+use krake_model::application::{ApplicationStatus, CopyRole, CopyState};
+use krake_model::condition::ConditionType;
+use krake_model::keys::REQUIRE;
 use krake_model::keys::{DURATION, FINISH_WITHIN};
 use krake_workload::digest;
+use krake_workload::jobs::JobKind;
 use krake_workload::jobs::{JobSettings, Progress};
+use krake_workload::jobs::{JobView, Trouble, lingers};
+use krake_workload::pods::{Pods, all_pods};
 use krake_workload::shipped::{has_ended, origin};
+use serde::Deserialize as _;
 use serde_json::{Value, json};
+
+use super::width;
 
 /// The Applications without a site that each class of Jobs has.
 pub const WAITING_OF_CLASS: usize = 16;
@@ -44,27 +53,36 @@ pub struct Job {
     pub progress: Progress,
     /// Whether it has ended, or is being deleted.
     pub is_over: bool,
+    /// Whether it has ended, and keeps its Application because its pods outlast that.
+    pub lingers: bool,
+    /// The pods that it asks for.
+    pub width: u64,
 }
 
 impl Job {
     /// Reads a stored Job. Later Jobs have a higher number in `created`.
     pub fn of(job: &Value, created: u64) -> Self {
-        let (annotations, spec) = (&job["metadata"]["annotations"], &job["spec"]);
         let priority = JobSettings::of(job).priority();
-        let mut pod = spec["template"]["spec"]
-            .as_object()
-            .cloned()
-            .unwrap_or_default();
-        pod.retain(|key, _| !["hostname", "volumes"].contains(&key.as_str()));
-        let lists = pod.values_mut().filter_map(Value::as_array_mut);
-        for container in lists.flatten().filter_map(Value::as_object_mut) {
-            container.retain(|key, _| !OF_TASK.contains(&key.as_str()));
-        }
-        let timing = [FINISH_WITHIN, DURATION].map(|key| &annotations[key]);
+        let shape = |pods: Pods<'_>| {
+            let mut pod = pods.template["spec"]
+                .as_object()
+                .cloned()
+                .unwrap_or_default();
+            pod.retain(|key, _| !["hostname", "volumes"].contains(&key.as_str()));
+            let lists = pod.values_mut().filter_map(Value::as_array_mut);
+            for container in lists.flatten().filter_map(Value::as_object_mut) {
+                container.retain(|key, _| !OF_TASK.contains(&key.as_str()));
+            }
+            json!([pod, pods.count])
+        };
+        let pods = Vec::from_iter(all_pods(job).unwrap_or_default().into_iter().map(shape));
+        let terms = [FINISH_WITHIN, DURATION, REQUIRE].map(|key| job.view().annotation(key));
         Self {
             uid: job.view().uid().to_owned(),
             turn: (Reverse(priority.unwrap_or(0)), created),
-            class: digest(&json!([pod, spec["parallelism"], priority, timing])),
+            class: digest(&json!([job["kind"], pods, priority, terms])),
+            lingers: lingers(job) && !job.view().is_deleted(),
+            width: width::of(job),
             is_over: has_ended(job) || job.view().is_deleted(),
             progress: Progress::of_plain(job),
         }
@@ -82,6 +100,32 @@ pub struct Child {
     pub is_placed: bool,
     /// Whether no site can ever run it.
     pub is_barred: bool,
+    /// Its site.
+    pub site: Option<String>,
+    /// The pods that its quota has left it.
+    pub width: u64,
+    /// What is wrong at its site.
+    pub trouble: Option<Trouble>,
+}
+
+fn trouble_at_site(status: &Value) -> Option<Trouble> {
+    let status = ApplicationStatus::deserialize(status).ok()?;
+    let copy = status
+        .copies
+        .iter()
+        .find(|copy| copy.role == CopyRole::Active)?;
+    let violates = status
+        .condition(&ConditionType::PolicyMet)
+        .is_some_and(|met| met.status == "False");
+    match copy.state {
+        CopyState::Unknown => Some(Trouble::Lost),
+        CopyState::Ready => None,
+        _ if violates => Some(Trouble::Violates),
+        _ => copy
+            .known_cause()
+            .filter(|cause| cause.is_of_container())
+            .map(|_| Trouble::Stuck),
+    }
 }
 
 impl Child {
@@ -90,13 +134,20 @@ impl Child {
         let job = application
             .manifests()
             .iter()
-            .find(|one| krake_workload::jobs::JobKind::Job.is(one));
+            .find(|one| JobView::job(one).is_some());
         let status = &application["status"];
         Self {
             job: job.and_then(origin).unwrap_or_default().0.to_owned(),
             is_deleted: application.view().is_deleted(),
             is_placed: application.app_view().active().next().is_some(),
             is_barred: status["noSiteAdmits"] == true,
+            site: application
+                .app_view()
+                .active()
+                .next()
+                .map(|copy| copy.site().to_owned()),
+            width: job.map_or(0, width::of),
+            trouble: trouble_at_site(status),
         }
     }
 }
@@ -115,17 +166,39 @@ pub struct Plan<'a> {
 /// The value of the annotation [`krake_model::keys::SUMMARY`] for these Jobs.
 pub fn summary(jobs: &BTreeMap<&str, &Job>, children: &BTreeMap<&str, &Child>) -> Option<String> {
     let progress = jobs.values().map(|job| job.progress).min()?;
-    let troubled = jobs.iter().filter_map(|(name, job)| match job.progress {
-        Progress::Failed => Some((job.turn, format!(" {name}"))),
-        Progress::Waiting if children.get(name)?.is_barred => {
-            Some((job.turn, format!(" {name} barred")))
-        }
-        _ => None,
+    let troubled = jobs.iter().filter_map(|(name, job)| {
+        let trouble = match job.progress {
+            Progress::Failed => Trouble::Failed,
+            _ if job.is_over => return None,
+            Progress::Waiting if children.get(name)?.is_barred => Trouble::Barred,
+            _ => children.get(name)?.trouble?,
+        };
+        Some((trouble, job.turn, name))
     });
-    Some(progress.word().to_owned() + &troubled.min().unwrap_or_default().1)
+    let worst = troubled
+        .min()
+        .map(|(trouble, _, name)| trouble.of_job(name));
+    Some(progress.word().to_owned() + &worst.unwrap_or_default())
 }
 
-/// Compares the Jobs of a namespace with their Applications. Both are listed by the Job's name.
+/// The site with the most of a namespace's Pods that are placed by themselves.
+pub fn site_of_pods<'a>(children: &BTreeMap<&str, &'a Child>) -> Option<&'a str> {
+    let mut counts = BTreeMap::<&str, usize>::new();
+    for (_, pod) in children
+        .iter()
+        .filter(|(name, pod)| JobKind::Pod.name_in(name).is_some() && !pod.is_deleted)
+    {
+        pod.site
+            .iter()
+            .for_each(|site| *counts.entry(site).or_default() += 1);
+    }
+    counts
+        .into_iter()
+        .max_by_key(|(_, count)| *count)
+        .map(|(site, _)| site)
+}
+
+/// Compares the Jobs of a namespace with their Applications. Both are listed by the Job's label.
 /// Each class has at most `window` Applications without a site.
 pub fn plan<'a>(
     jobs: &BTreeMap<&'a str, &Job>,
@@ -140,7 +213,7 @@ pub fn plan<'a>(
     for (name, child) in children.iter().filter(|(_, child)| !child.is_deleted) {
         let job = jobs
             .get(name)
-            .filter(|job| job.uid == child.job && !job.is_over);
+            .filter(|job| job.uid == child.job && (!job.is_over || job.lingers));
         match job.filter(|job| child.is_placed || job.progress != Progress::Suspended) {
             None => {
                 plan.deleted.push(name);

@@ -218,6 +218,8 @@ fn open(class: &str, priority: i64, created: u64) -> Job {
         turn: (Reverse(priority), created),
         class: class.to_owned(),
         is_over: false,
+        lingers: false,
+        width: 1,
         progress: Progress::Waiting,
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use krake_workload::list;
+use krake_workload::pods::all_pods;
 use serde_json::Value;
 
 use crate::DEFAULT_ACCOUNT;
@@ -25,7 +26,18 @@ pub(super) fn account(pod: &Value) -> &str {
 /// The objects that a Job names, as `Kind/name`, each with whether its pods start without it.
 /// `find` returns a plain object of the namespace by that title.
 pub fn of<'a>(job: &Value, find: impl Fn(&str) -> Option<&'a Value>) -> BTreeMap<String, bool> {
-    let (pod, mut all) = (&job["spec"]["template"]["spec"], BTreeMap::new());
+    let mut all = BTreeMap::new();
+    for pods in all_pods(job).unwrap_or_default() {
+        of_pod(&pods.template["spec"], &find, &mut all);
+    }
+    all
+}
+
+fn of_pod<'a>(
+    pod: &Value,
+    find: impl Fn(&str) -> Option<&'a Value>,
+    all: &mut BTreeMap<String, bool>,
+) {
     let own = format!("{ACCOUNT}/{}", account(pod));
     let mut add = |kind: &str, reference: &Value, field: &str| {
         if let Some(name) = reference[field].as_str().filter(|name| !name.is_empty()) {
@@ -65,5 +77,4 @@ pub fn of<'a>(job: &Value, find: impl Fn(&str) -> Option<&'a Value>) -> BTreeMap
         }
     }
     all.insert(own, account(pod) == DEFAULT_ACCOUNT);
-    all
 }

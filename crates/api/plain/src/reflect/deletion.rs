@@ -2,6 +2,7 @@
 
 use krake_model::application::CopyState;
 use krake_model::{Timestamp, Viewed as _};
+use krake_workload::shipped::ttl_field;
 use krake_workload::shipped::{has_ended, is_own_finalizer, is_protected, origin};
 use serde_json::Value;
 
@@ -33,7 +34,7 @@ pub(super) fn release(object: &mut Value, namespace: Namespace<'_>) -> bool {
 
 /// When a Job with `ttlSecondsAfterFinished` is removed. A finalizer keeps it.
 pub(super) fn end_of_life(job: &Value) -> Option<Timestamp> {
-    let seconds = job["spec"]["ttlSecondsAfterFinished"].as_i64()?;
+    let seconds = job.pointer(ttl_field(job)?)?.as_i64()?;
     if !has_ended(job) || !job.view().finalizers().is_empty() {
         return None;
     }

@@ -6,11 +6,12 @@
 use krake_model::{Timestamp, Viewed as _};
 use krake_workload::digest;
 use krake_workload::jobs::Progress;
+use krake_workload::jobs::{JobEnd, JobKind, has_end};
 use krake_workload::shipped::{has_ended, origin};
 use serde_json::{Value, json};
 
 use super::copies::Seen;
-use super::{Namespace, Standing, kind, remove};
+use super::{Namespace, Standing, remove};
 use crate::batch::is_apart;
 use crate::derived::job_status;
 
@@ -22,9 +23,9 @@ pub(super) fn show(
     namespace: Namespace<'_>,
     now: Timestamp,
 ) {
-    if !matches!(kind(stored), "Job" | "Pod") || has_ended(stored) {
+    let Some(kind) = JobKind::of(stored).filter(|_| has_end(stored) && !has_ended(stored)) else {
         return;
-    }
+    };
     let is_its = |one: &&Value| origin(one).is_some_and(|(uid, _)| stored.view().uid() == uid);
     let Some(own) = namespace.manifests.iter().find(is_its).map(digest) else {
         return;
@@ -50,12 +51,21 @@ pub(super) fn show(
     if !seen.live.is_empty() || may_report {
         return;
     }
-    if kind(stored) == "Job" {
+    let now = now.to_seconds_string();
+    if kind == JobKind::Job {
         object["status"] = job_status(stored, end);
-        object["status"]["conditions"][0]["lastTransitionTime"] = now.to_seconds_string().into();
+        object["status"]["conditions"][0]["lastTransitionTime"] = now.into();
+    } else if kind.is_custom() {
+        let failed = JobEnd::Failed(Some("the details were lost with its site"));
+        object["status"] = if end == Progress::Failed {
+            failed
+        } else {
+            JobEnd::Succeeded
+        }
+        .status(kind, &now);
     } else {
         // The record has no result for a Pod.
         object["status"] = json!({"phase": "Failed", "reason": "NodeLost",
-            "message": "it has ended, but its result was lost with its site"});
+            "message": "it has lost its site, or was removed there; it does not start again"});
     }
 }

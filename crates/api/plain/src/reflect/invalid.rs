@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::Namespace;
 use super::copies::{SiteCopy, Standing};
 use super::status::{condition, put_condition};
-use crate::batch::Placed;
+use crate::batch::{Placed, is_apart};
 
 /// The reason of the condition `Failed` of such a Job.
 const REASON: &str = "Invalid";
@@ -18,7 +18,6 @@ const PASSING: [&str; 3] = ["denied the request", "denied request", "field is im
 
 /// Whether a Job has failed in this way. It needs no site and no quota any more.
 pub(crate) fn is_invalid(job: &Value) -> bool {
-    // In a sealed namespace, a Job has no note, and any member could write this status.
     Placed::of(job).is_some()
         && condition(&job["status"], "Failed").is_some_and(|one| one["reason"] == REASON)
 }
@@ -37,8 +36,7 @@ fn verdict<'a>(copy: &SiteCopy<'a>, job: &Value) -> Option<&'a str> {
     Some(refusal.split_once(&words).filter(|_| !is_passing)?.1)
 }
 
-/// The first site with its verdict, if each site that has the Job has given one. No other site is
-/// allowed then: an owner does not try an invalid manifest elsewhere.
+/// The first site with its verdict, if each site that has the Job has given one.
 fn by_all<'a>(job: &Value, copies: &[SiteCopy<'a>]) -> Option<(&'a str, &'a str)> {
     let having = copies.iter().filter(|one| one.standing != Standing::Ends);
     let verdicts = having.map(|copy| Some((copy.site, verdict(copy, job)?)));
@@ -53,7 +51,9 @@ pub(super) fn fail(job: &mut Value, namespace: Namespace<'_>, now: Timestamp) {
         .iter()
         .any(|one| origin(one) == Some(own));
     let has_started = !job["status"]["startTime"].is_null() || job.view().has(SITE);
-    if !is_sent || has_started || has_ended(job) || Placed::of(job).is_none() {
+    // The owner of a Job that is placed by itself tries the other sites first.
+    let may_run_elsewhere = is_apart(job) && !namespace.is_barred;
+    if !is_sent || may_run_elsewhere || has_started || has_ended(job) || Placed::of(job).is_none() {
         return;
     }
     let Some((site, why)) = by_all(job, namespace.copies) else {

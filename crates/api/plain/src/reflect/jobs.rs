@@ -2,6 +2,7 @@
 
 use krake_model::keys::SITE;
 use krake_model::{Timestamp, Viewed as _};
+use krake_workload::jobs::JobView;
 use krake_workload::jobs::{JobSettings, Progress};
 use krake_workload::shipped::has_ended;
 use serde_json::{Value, json};
@@ -40,7 +41,9 @@ pub(super) fn preemption(stored: &Value, job: &Value, namespace: Namespace<'_>) 
     let (site, copies) = (annotations[SITE].as_str()?, namespace.copies);
     let is_withdrawn =
         !copies.is_empty() && copies.iter().all(|one| one.standing == Standing::Ends);
-    let is_open = !has_ended(job) && !stored.view().is_deleted();
+    let is_open = !has_ended(job)
+        && !stored.view().is_deleted()
+        && !JobView::of(job).is_some_and(JobView::starts_once);
     (is_withdrawn && is_open && is_apart(stored) && JobSettings::of(stored).is_preemptible()).then(|| {
         format!("{site} has stopped it for a lost service, for a Job with a higher priority, or for its power limit; it waits again")
     })

@@ -40,6 +40,8 @@ pub(super) fn show(object: &mut Value, seen: &Seen<'_>, now: Timestamp) {
         "Deployment" | "StatefulSet" | "DaemonSet" => summed(object, seen, now),
         "Job" | "Pod" if has_ended(object) => return,
         "Job" | "Pod" => of_run(object, seen, now),
+
+        CUSTOM if has_ended(object) => return,
         CUSTOM if is_web_route(object) => of_route(seen),
         CUSTOM => of_custom(object, seen, now),
         _ => of_any(before, seen),

@@ -483,6 +483,7 @@ fn a_job_fails_only_if_each_of_its_sites_calls_it_invalid() {
             objects: &[job],
             copies: &copies,
             notes_sites: true,
+            is_barred: true,
             ..Namespace::default()
         };
         let written = super::reflect(namespace, NOW).written;

@@ -6,8 +6,9 @@ use krake_model::jobs::JobState;
 use krake_model::keys::SUMMARY;
 use serde_json::Value;
 
-use super::{JobEnd, JobOutline, JobView, is_passive};
-use crate::needs::kind_of;
+use super::JobKind;
+use super::comes_to_rest;
+use super::{JobEnd, JobOutline, JobView};
 use crate::shipped::is_shipped;
 use crate::title;
 
@@ -84,10 +85,7 @@ impl Progress {
         status: &ApplicationStatus,
         is_current: bool,
     ) -> Option<Self> {
-        manifests
-            .iter()
-            .all(|one| is_passive(&kind_of(one)))
-            .then_some(())?;
+        manifests.iter().all(comes_to_rest).then_some(())?;
         let jobs = manifests.iter().filter(|manifest| {
             JobView::job(manifest)
                 .is_some_and(|job| !job.settings().is_hook() || is_shipped(manifest))
@@ -97,23 +95,24 @@ impl Progress {
 
     /// The state of a plain Job, by its own status.
     pub fn of_plain(job: &Value) -> Self {
-        match JobEnd::in_status(&job["status"]) {
+        let job = JobView::of(job).unwrap_or_else(|| JobView::live(JobKind::Job, job));
+        match job.end() {
             Some(JobEnd::Failed(_)) => Self::Failed,
             Some(JobEnd::Succeeded) => Self::Succeeded,
-            None if JobView::of(job).is_some_and(JobView::is_suspended_by_user) => Self::Suspended,
-            None if job["status"]["ready"].as_u64() > Some(0) => Self::Running,
+            None if job.is_suspended_by_user() => Self::Suspended,
+            None if job.is_at_work() => Self::Running,
             None => Self::Waiting,
         }
     }
 
     /// Reads the annotation [`SUMMARY`] of an Application that has nothing else to run.
-    pub fn of_summary(application: &Value) -> Option<(Self, Option<&str>)> {
+    pub fn of_summary(application: &Value) -> Option<Self> {
         let text = application.view().annotation(SUMMARY);
-        let text = text.filter(|_| application.manifests().is_empty());
-        let mut words = text?.split(' ');
-        let word = words.next()?;
-        let (progress, _) = WORDS.into_iter().find(|(_, known)| *known == word)?;
-        Some((progress, words.next()))
+        let word = text
+            .filter(|_| application.manifests().is_empty())?
+            .split(' ')
+            .next()?;
+        Some(WORDS.into_iter().find(|(_, known)| *known == word)?.0)
     }
 
     /// Its word in that annotation.
@@ -125,5 +124,46 @@ impl Progress {
     /// Whether no pod will run any more.
     pub const fn has_ended(self) -> bool {
         matches!(self, Self::Failed | Self::Succeeded)
+    }
+}
+
+/// What is wrong with a Job that is placed by itself. The worst comes first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Trouble {
+    /// It waits for a silent site.
+    Lost,
+    /// No site can run it.
+    Barred,
+    /// It runs at a site that its constraints exclude.
+    Violates,
+    /// Its containers crash, or cannot start.
+    Stuck,
+    /// It has failed permanently.
+    Failed,
+}
+
+/// What follows the Job's label in the annotation [`SUMMARY`].
+const TROUBLES: [(Trouble, &str); 5] = [
+    (Trouble::Lost, "lost"),
+    (Trouble::Barred, "barred"),
+    (Trouble::Violates, "violates"),
+    (Trouble::Stuck, "stuck"),
+    (Trouble::Failed, ""),
+];
+
+impl Trouble {
+    /// The worst trouble among the Jobs of a namespace, with the label of that Job.
+    pub fn of_summary(application: &Value) -> Option<(Self, &str)> {
+        let mut words = application.view().annotation(SUMMARY)?.split(' ').skip(1);
+        let (job, word) = (words.next()?, words.next().unwrap_or_default());
+        let found = TROUBLES.into_iter().find(|(_, known)| *known == word);
+        Some((found.map_or(Self::Stuck, |(trouble, _)| trouble), job))
+    }
+
+    /// Its part of that annotation.
+    pub fn of_job(self, job: &str) -> String {
+        format!(" {job} {}", TROUBLES[self as usize].1)
+            .trim_end()
+            .to_owned()
     }
 }

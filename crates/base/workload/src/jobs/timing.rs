@@ -31,7 +31,9 @@ fn is_annotated(object: &Value) -> bool {
 
 /// For how long the pods of these manifests run, if all belong to Jobs with [`DURATION`].
 pub fn known_duration(manifests: &[Value]) -> Option<Duration> {
-    let with_pods = manifests.iter().filter(|one| spec_in(one).is_some());
+    let with_pods = manifests
+        .iter()
+        .filter(|one| spec_in(one).is_some() || super::has_end(one));
     let each = with_pods.map(|manifest| JobView::job(manifest)?.settings().duration().ok()?);
     each.collect::<Option<Vec<_>>>()?.into_iter().max()
 }
@@ -113,8 +115,10 @@ impl Schedule {
 /// A Job among the manifests of an application.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JobOutline {
-    /// Its name.
+    /// Its label, such as `train` or `Pod/train`.
     pub name: String,
+    /// Whether it is a Pod that fails where a Job would start over.
+    pub starts_once: bool,
     /// The digest of its manifest.
     pub digest: String,
     /// Whether it is one of Helm's hooks.
@@ -129,7 +133,8 @@ impl JobOutline {
     pub(crate) fn of(manifest: &Value) -> Option<Self> {
         let job = JobView::job(manifest)?;
         Some(Self {
-            name: job.name().to_owned(),
+            name: job.label(),
+            starts_once: job.starts_once(),
             digest: digest(manifest),
             is_hook: job.settings().is_hook(),
             is_suspended: job.is_suspended_by_user(),

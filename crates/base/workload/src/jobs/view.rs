@@ -1,87 +1,74 @@
-//! The one reader of Jobs and CronJobs, in manifests and in clusters.
+//! The one reader of all kinds of Jobs, in manifests and in clusters.
 //!
 //! A view borrows the JSON and cannot be serialised, because digests and seals are hashes of that.
 
 use std::time::Duration;
 
 use krake_model::Viewed as _;
+use krake_model::jobs::JobKind;
+use krake_model::keys::PLACED;
+use krake_model::keys::REQUIRE;
 use krake_model::keys::{
     DURATION, PREEMPTIBLE, PRIORITY, RUN_ONCE, STOPPED, WAITING, WITH_NAMESPACE,
 };
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::Timing;
+use super::templates;
 use crate::annotations::{Read, flag, number, time};
 use crate::hooks::HOOK;
-use crate::pods::{Pods, count};
+use crate::pods::Pods;
 use crate::{Unreadable, list};
 
 /// The label of a Job that Kueue admits at its site.
 pub const QUEUE_NAME: &str = "kueue.x-k8s.io/queue-name";
 
-/// A kind of Job.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum JobKind {
-    /// It runs once.
-    Job,
-    /// It creates a Job for each run.
-    CronJob,
-}
+/// The most constraints of one Job.
+pub const REQUIRE_MAX: usize = 8;
 
 /// Where a kind has what. Places are JSON pointers.
 struct Row {
-    api_version: &'static str,
-    name: &'static str,
     /// The Job that runs, or its template.
     run: &'static str,
-    /// The template of the pods.
-    pods: &'static str,
+    /// The field of that Job which suspends it.
+    suspend: Option<&'static str>,
+    /// The time after its end at which it is deleted.
+    ttl: Option<&'static str>,
+    /// The condition that says that it has succeeded, if it has one.
+    success: &'static str,
 }
 
-impl JobKind {
-    const ALL: [Self; 2] = [Self::Job, Self::CronJob];
-
-    const fn row(self) -> Row {
-        match self {
-            Self::Job => Row {
-                api_version: "batch/v1",
-                name: "Job",
-                run: "",
-                pods: "/spec/template",
-            },
-            Self::CronJob => Row {
-                api_version: "batch/v1",
-                name: "CronJob",
-                run: "/spec/jobTemplate",
-                pods: "/spec/jobTemplate/spec/template",
-            },
-        }
-    }
-
-    /// The kind with this name. Other API groups have kinds that are called `Job`, too.
-    pub fn named(api_version: &str, name: &str) -> Option<Self> {
-        let mut all = Self::ALL.into_iter();
-        all.find(|kind| (kind.row().name, kind.row().api_version) == (name, api_version))
-    }
-
-    /// Its name, such as `Job`.
-    pub const fn name(self) -> &'static str {
-        self.row().name
-    }
-
-    /// Whether an object is of this kind.
-    pub fn is(self, object: &Value) -> bool {
-        JobView::of(object).is_some_and(|job| job.kind == self)
-    }
-
-    /// The title of an object of this kind, such as `Job/train`.
-    pub fn title(self, name: &str) -> String {
-        format!("{}/{name}", self.row().name)
-    }
-
-    /// The name in a title, if that is of this kind.
-    pub fn name_in(self, title: &str) -> Option<&str> {
-        title.strip_prefix(self.row().name)?.strip_prefix('/')
+const fn row(kind: JobKind) -> Row {
+    let job = Row {
+        run: "",
+        suspend: Some("/spec/suspend"),
+        ttl: Some("/spec/ttlSecondsAfterFinished"),
+        success: "Complete",
+    };
+    match kind {
+        JobKind::Job => job,
+        JobKind::CronJob => Row {
+            run: "/spec/jobTemplate",
+            ttl: None,
+            ..job
+        },
+        JobKind::Pod => Row {
+            suspend: None,
+            ttl: None,
+            ..job
+        },
+        JobKind::JobSet => Row {
+            success: "Completed",
+            ..job
+        },
+        // Its field of that name delays the end of its cluster.
+        JobKind::RayJob => Row { ttl: None, ..job },
+        JobKind::PyTorchJob => Row {
+            suspend: Some("/spec/runPolicy/suspend"),
+            ttl: Some("/spec/runPolicy/ttlSecondsAfterFinished"),
+            success: "Succeeded",
+            ..job
+        },
     }
 }
 
@@ -110,12 +97,46 @@ pub enum JobEnd<'a> {
 impl<'a> JobEnd<'a> {
     /// Reads the `status` of a Job.
     pub fn in_status(status: &'a Value) -> Option<Self> {
+        Self::of(JobKind::Job, status)
+    }
+
+    fn of(kind: JobKind, status: &'a Value) -> Option<Self> {
         let holds = |kind: &str| {
             let mut conditions = list(status, "conditions").iter();
             conditions.find(|condition| condition["type"] == kind && condition["status"] == "True")
         };
-        let failed = holds("Failed").map(|failed| Self::Failed(failed["message"].as_str()));
-        failed.or_else(|| holds("Complete").map(|_| Self::Succeeded))
+        let word = match kind {
+            JobKind::Pod => &status["phase"],
+            JobKind::RayJob => &status["jobDeploymentStatus"],
+            _ => {
+                let failed = holds("Failed").map(|failed| Self::Failed(failed["message"].as_str()));
+                return failed.or_else(|| holds(row(kind).success).map(|_| Self::Succeeded));
+            }
+        };
+        match word.as_str()? {
+            "Succeeded" | "Complete" => Some(Self::Succeeded),
+            "Failed" | "ValidationFailed" => Some(Self::Failed(status["message"].as_str())),
+            _ => None,
+        }
+    }
+
+    /// The least status of a kind that shows this end.
+    pub fn status(self, kind: JobKind, now: &str) -> Value {
+        let (has_failed, why) = match self {
+            Self::Succeeded => (false, None),
+            Self::Failed(why) => (true, why),
+        };
+        let word = |success| if has_failed { "Failed" } else { success };
+        let mut status = match kind {
+            JobKind::Pod => json!({"phase": word("Succeeded")}),
+            JobKind::RayJob => json!({"jobDeploymentStatus": word("Complete")}),
+            _ => {
+                return json!({"conditions": [{"type": word(row(kind).success), "status": "True",
+                    "reason": "Recorded", "message": why.unwrap_or_default(), "lastTransitionTime": now}]});
+            }
+        };
+        status["message"] = why.unwrap_or_default().into();
+        status
     }
 }
 
@@ -144,6 +165,20 @@ impl<'a> JobSettings<'a> {
         flag(self.0, WITH_NAMESPACE) == Ok(Some(true))
     }
 
+    /// The constraints that it adds to those of its namespace.
+    pub fn require(self) -> Vec<&'a str> {
+        let mut is_in_list = false;
+        let text = self.0.view().annotation(REQUIRE).unwrap_or_default();
+        let parts = text.split(|letter| {
+            is_in_list = letter == '(' || is_in_list && letter != ')';
+            matches!(letter, ',' | ';' | '\n') && !is_in_list
+        });
+        parts
+            .map(str::trim)
+            .filter(|part| !part.is_empty())
+            .collect()
+    }
+
     /// Whether it is one of Helm's hooks.
     pub fn is_hook(self) -> bool {
         self.0.view().has(HOOK)
@@ -165,7 +200,7 @@ impl<'a> JobSettings<'a> {
     }
 }
 
-/// A Job or a CronJob.
+/// An object of one of the kinds of Jobs.
 #[derive(Clone, Copy, Debug)]
 pub struct JobView<'a> {
     /// Its kind.
@@ -176,19 +211,28 @@ pub struct JobView<'a> {
 }
 
 impl<'a> JobView<'a> {
-    /// Reads a manifest or a plain object. `None` if it is of another kind.
+    /// Reads a manifest or a plain object. `None` if it is of another kind. A Pod is a Job only if
+    /// admission has noted that, so older Pods and those of Applications keep their rules.
     pub fn of(object: &'a Value) -> Option<Self> {
-        let kind = JobKind::named(object["apiVersion"].as_str()?, object["kind"].as_str()?)?;
-        Some(Self {
+        Self::new(JobKind::of(object)?, object, false)
+    }
+
+    /// The same for an object of a site's cluster that has this `apiVersion` and this kind.
+    pub fn at_site(api_version: &str, kind: &str, object: &'a Value) -> Option<Self> {
+        Self::new(JobKind::named(api_version, kind)?, object, true)
+    }
+
+    fn new(kind: JobKind, object: &'a Value, is_live: bool) -> Option<Self> {
+        (kind != JobKind::Pod || object.view().has(PLACED)).then_some(Self {
             kind,
             object,
-            is_live: false,
+            is_live,
         })
     }
 
     /// The same without CronJobs.
     pub fn job(object: &'a Value) -> Option<Self> {
-        Self::of(object).filter(|job| job.kind == JobKind::Job)
+        Self::of(object).filter(|job| job.kind != JobKind::CronJob)
     }
 
     /// Reads an object of a site's cluster. The items of a list do not name their kind.
@@ -201,12 +245,17 @@ impl<'a> JobView<'a> {
     }
 
     fn run(self) -> &'a Value {
-        (self.object.pointer(self.kind.row().run)).unwrap_or(&Value::Null)
+        (self.object.pointer(row(self.kind).run)).unwrap_or(&Value::Null)
     }
 
     /// Its name.
     pub fn name(self) -> &'a str {
         self.object.view().name()
+    }
+
+    /// What statuses and answers call it.
+    pub fn label(self) -> String {
+        self.kind.label(self.name())
     }
 
     /// Its annotations.
@@ -229,7 +278,8 @@ impl<'a> JobView<'a> {
         let run = self.run();
         let marks = Some(&run["metadata"]).filter(|_| self.is_live);
         let marks = marks.unwrap_or(&Value::Null);
-        if run["spec"]["suspend"] != true {
+        let suspend = row(self.kind).suspend.and_then(|at| run.pointer(at));
+        if suspend.is_none_or(|it| *it != true) {
             None
         } else if !marks["annotations"][STOPPED].is_null() {
             Some(Suspension::Lease)
@@ -254,30 +304,95 @@ impl<'a> JobView<'a> {
 
     /// How it has ended. A CronJob never does.
     pub fn end(self) -> Option<JobEnd<'a>> {
-        JobEnd::in_status(&self.object["status"])
+        JobEnd::of(self.kind, &self.object["status"])
     }
 
-    /// Its pods. A Job never has more than it has to complete, and none while its user suspends it.
+    /// Whether its status shows a pod at work.
+    pub fn is_at_work(self) -> bool {
+        let status = &self.object["status"];
+        let is_ready = |part: &Value| part["ready"].as_u64() > Some(0);
+        match self.kind {
+            JobKind::Job | JobKind::CronJob => is_ready(status),
+            JobKind::Pod => status["phase"] == "Running",
+            JobKind::JobSet => list(status, "replicatedJobsStatus").iter().any(is_ready),
+            JobKind::RayJob => matches!(
+                status["jobDeploymentStatus"].as_str(),
+                Some("Running" | "Waiting")
+            ),
+            JobKind::PyTorchJob => self.object.view().holds("Running"),
+        }
+    }
+
+    /// Whether it is a Pod that fails where a Job would start over.
+    pub fn starts_once(self) -> bool {
+        self.kind == JobKind::Pod && self.object["spec"]["restartPolicy"] == "Never"
+    }
+
+    /// Whether it is a Pod that a user attaches to.
+    pub fn is_interactive(self) -> bool {
+        let mut containers = list(&self.object["spec"], "containers").iter();
+        containers.any(|container| container["stdin"] == true)
+    }
+
+    /// Whether its pods outlast its end, so that it counts until it is deleted.
+    pub fn lingers(self) -> bool {
+        let spec = &self.object["spec"];
+        self.kind == JobKind::RayJob
+            && spec["rayClusterSpec"].is_object()
+            && spec["shutdownAfterJobFinishes"] != true
+            && spec["deletionStrategy"].is_null()
+    }
+
+    /// Whether a site holds it by suspending it. It holds all others by not creating them.
+    pub fn is_suspendable(self) -> bool {
+        matches!(self.kind, JobKind::Job | JobKind::CronJob) && !self.is_queued()
+    }
+
+    /// The field that suspends it, as a JSON pointer.
+    pub const fn suspend_field(self) -> Option<&'static str> {
+        row(self.kind).suspend
+    }
+
+    /// The field with the seconds from its end until its deletion, as a JSON pointer.
+    pub const fn ttl_field(self) -> Option<&'static str> {
+        row(self.kind).ttl
+    }
+
+    /// How many more pods have to succeed. `None` if it does not say that.
+    pub fn completions_left(self) -> Option<u64> {
+        let all = self.object["spec"]["completions"].as_u64()?;
+        Some(all.saturating_sub(self.object["status"]["succeeded"].as_u64().unwrap_or(0)))
+    }
+
+    /// The number of all its pods.
+    pub fn width(self) -> u64 {
+        let all = self.pods().unwrap_or_default().into_iter();
+        all.fold(0, |sum, pods| sum.saturating_add(pods.count))
+    }
+
+    /// Its pods, at their maximum. A Job never has more than it has to complete, and none while its
+    /// user suspends it.
     ///
     /// # Errors
     /// When their number is invalid.
-    pub fn pods(self) -> Result<Option<Pods<'a>>, Unreadable> {
-        let Row { run, pods, .. } = self.kind.row();
-        let field = |name: &str| count(self.object, &format!("{run}/spec/{name}"));
-        let most = field("parallelism")?.unwrap_or(1);
-        let count = most.min(field("completions")?.unwrap_or(u64::MAX));
-        let is_off = self.is_suspended_by_user() || self.is_paused();
-        let pods = Pods::at(self.object, pods, if is_off { 0 } else { count });
-        Ok(pods.map(|pods| Pods {
-            in_turn: (pods.template["spec"]["subdomain"].as_str()).is_none_or(str::is_empty),
-            ..pods
-        }))
+    pub fn pods(self) -> Result<Vec<Pods<'a>>, Unreadable> {
+        let (object, run) = (self.object, row(self.kind).run);
+        let mut all = match self.kind {
+            JobKind::Job | JobKind::CronJob => Vec::from_iter(templates::of_job(object, run)?),
+            JobKind::Pod => Vec::from_iter(Pods::at(object, "", 1)),
+            JobKind::JobSet => templates::of_job_set(object)?,
+            JobKind::RayJob => templates::of_ray_job(object)?,
+            JobKind::PyTorchJob => templates::of_training(object)?,
+        };
+        if self.is_suspended_by_user() || self.is_paused() {
+            all.iter_mut().for_each(|pods| pods.count = 0);
+        }
+        Ok(all)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
 
     use super::Suspension::*;
     use super::*;
@@ -315,7 +430,7 @@ mod tests {
                     let in_cluster = JobView::live(view.kind, object).suspension();
                     assert_eq!(in_cluster, suspend.then_some(live));
                     let pods = if suspend && written == User { 0 } else { 3 };
-                    assert_eq!(view.pods().unwrap().unwrap().count, pods);
+                    assert_eq!(view.width(), pods);
                 }
             }
         }

@@ -9,10 +9,9 @@ use super::brief::paragraph;
 /// `rest` is the explanation of the Application that runs the Job, with a headline of its own.
 pub(super) fn text(app: &AppKey, job: &JobWhy, rest: Option<&str>) -> String {
     let at = job.site.as_ref().map(|site| format!(" at {site}"));
-    let name = app.job().unwrap_or_default();
     let headline = format!(
-        "Job {}/{name} {}{}",
-        app.namespace,
+        "{} {}{}",
+        app.job_subject().unwrap_or_default(),
         job.state,
         at.unwrap_or_default()
     );

@@ -4,6 +4,7 @@ use clap::Args;
 use krake_model::Viewed as _;
 use krake_model::command::Action;
 use krake_model::condition::ConditionType;
+use krake_model::jobs::title_of;
 use krake_model::keys::{SITE_LABEL, UID_LABEL};
 use krake_model::plain::{APP, app_of_job};
 use krake_model::stakes::DisplacedJob;
@@ -97,15 +98,24 @@ async fn await_jobs(
             }
         };
         deadline.limit(has_left).await.ok_or_else(|| {
-            let text = format!("the policy is set, but Job {name} has not moved from {from} yet");
+            let text = format!(
+                "the policy is set, but {} has not moved from {from} yet",
+                title_of(name).replace('/', " ")
+            );
             Report::new(Exit::TimedOut, "timeout", text)
         })??;
     }
     let Some(DisplacedJob { name, from, .. }) = jobs.iter().find(|job| job.to.is_none()) else {
         return Ok(());
     };
-    let text = format!("the policy is set, but Job {name} runs at {from}, which violates it");
-    let help = format!("`krakectl why job/{name} -n {namespace}` gives the reason for each site");
+    let text = format!(
+        "the policy is set, but {} runs at {from}, which violates it",
+        title_of(name).replace('/', " ")
+    );
+    let help = format!(
+        "{} gives the reason for each site",
+        app_of_job(namespace, name).command(Action::Why)
+    );
     let report = Report::new(Exit::Unplaceable, "no-suitable-site", text);
     Err(report.help(help).into())
 }

@@ -1,13 +1,14 @@
 //! Decides for each Job and CronJob of a copy whether it runs, and with how many pods.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use krake_driver::{Hold, JobOrder};
 use krake_workload::jobs::{JobKind, JobView};
 use krake_workload::title;
 
+use super::Turns;
+use super::rollouts::has_timed_runs;
 use crate::orders::Run;
-use crate::power::jobs::{Rollouts, has_timed_runs};
 
 /// What a site asks of the Jobs of one copy.
 #[derive(Clone, Copy, Debug, Default)]
@@ -16,34 +17,35 @@ pub struct Limits<'a> {
     pub has_hours: bool,
     /// Whether the site may get a power limit. No apply follows when one appears.
     pub may_limit: bool,
-    /// Set if its Jobs start one by one, as the power limit allows.
-    pub rollouts: Option<&'a Rollouts>,
-    /// The pods that the operator's limits leave to a Job.
-    pub width: Option<u64>,
+    /// Set if its Jobs start one by one, through the site's queue.
+    pub turns: Option<&'a Turns>,
 }
 
 impl Limits<'_> {
     /// The orders for a copy, by the titles of its Jobs and CronJobs.
     pub fn orders(&self, run: &Run) -> BTreeMap<String, JobOrder> {
-        let limited = (self.rollouts.iter()).flat_map(|rollouts| rollouts.held(&run.assignment));
-        let limited = BTreeSet::from_iter(limited.map(title));
-        let all = run.assignment.manifests.iter().filter_map(|manifest| {
+        let (manifests, held) = (
+            &run.assignment.manifests,
+            self.turns.map(|turns| turns.held(&run.assignment)),
+        );
+        let held = held.unwrap_or_default();
+        let all = manifests.iter().filter_map(|manifest| {
             let (job, title) = (JobView::of(manifest)?, title(manifest));
-            let hold = if job.suspension().is_some() {
+            let hold = if held.contains(&title) {
+                Some(Hold::Turn)
+            } else if job.suspension().is_some() {
                 // The node would resume a Job that it holds.
                 None
-            } else if limited.contains(&title) || self.may_limit && has_timed_runs(manifest) {
-                Some(Hold::Power)
+            } else if self.may_limit && has_timed_runs(manifest) {
+                Some(Hold::Turn)
             } else {
                 let timing = job.settings().timing().filter(|_| self.has_hours);
                 timing.map(|_| Hold::Hour)
             };
-            let may_narrow = |_: &u64| {
-                let pods = job.pods().ok().flatten();
-                job.kind == JobKind::Job && pods.is_some_and(|pods| pods.in_turn)
-            };
             let order = JobOrder {
-                width: self.width.filter(may_narrow),
+                width: self
+                    .turns
+                    .and_then(|turns| turns.first_width(manifest, manifests)),
                 hold,
                 is_paused: job.kind == JobKind::CronJob && run.holds_runs,
             };
@@ -81,28 +83,28 @@ mod tests {
     }
 
     #[test]
-    fn power_comes_before_the_hour_and_a_move_also_pauses_a_cron_job() {
-        let rollouts = Rollouts::default();
+    fn the_queue_comes_before_the_hour_and_a_move_also_pauses_a_cron_job() {
+        let turns = Turns::default();
         let hours = Limits {
             has_hours: true,
             ..Limits::default()
         };
         let power = Limits {
             may_limit: true,
-            rollouts: Some(&rollouts),
+            turns: Some(&turns),
             ..hours
         };
         for (kind, key, limits, is_moving, hold) in [
             ("Job", "none", hours, true, None),
             ("Job", FINISH_WITHIN, Limits::default(), false, None),
             ("Job", FINISH_WITHIN, hours, true, Some(Hold::Hour)),
-            ("Job", FINISH_WITHIN, power, false, Some(Hold::Power)),
+            ("Job", FINISH_WITHIN, power, false, Some(Hold::Turn)),
             ("Job", HOOK, power, false, None),
             ("CronJob", "none", power, false, None),
             ("CronJob", FINISH_WITHIN, power, false, Some(Hold::Hour)),
             ("CronJob", DURATION, hours, false, None),
-            ("CronJob", DURATION, power, false, Some(Hold::Power)),
-            ("CronJob", DURATION, power, true, Some(Hold::Power)),
+            ("CronJob", DURATION, power, false, Some(Hold::Turn)),
+            ("CronJob", DURATION, power, true, Some(Hold::Turn)),
         ] {
             let of = |spec| order(limits, is_moving, &manifest(kind, key, &spec));
             assert_eq!(of(json!({})).hold, hold, "{kind} {key}");
@@ -114,16 +116,17 @@ mod tests {
 
     #[test]
     fn only_a_job_whose_pods_can_take_turns_is_narrowed() {
+        let turns = Turns::default();
         let limits = Limits {
-            width: Some(2),
+            turns: Some(&turns),
             ..Limits::default()
         };
         for (kind, subdomain, width) in [
-            ("Job", "", Some(2)),
+            ("Job", "", Some(1)),
             ("Job", "peers", None),
             ("CronJob", "", None),
         ] {
-            let spec = json!({"parallelism": 8, "template": {"spec": {"subdomain": subdomain}}});
+            let spec = json!({"parallelism": 8, "completions": 9, "template": {"spec": {"subdomain": subdomain}}});
             let job = manifest(kind, "none", &spec);
             assert_eq!(order(limits, false, &job).width, width);
         }

@@ -24,7 +24,6 @@ fn held(kind: &str) -> TimedJob {
         name: "a".to_owned(),
         component: format!("{kind}/a"),
         state: JobState::Waiting,
-        width: 1,
         created: hour(0),
         measured: None,
         is_paused: false,

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use krake_model::{AppUid, Resources, Timestamp};
 use krake_placement::queue::Ticket;
-use krake_workload::pods::pods_of;
+use krake_workload::pods::all_pods;
 use krake_workload::requests::{Amounts, CPU, MEMORY, PODS, Requests};
 use serde_json::Value;
 
@@ -15,7 +15,10 @@ use super::{Queue, State};
 /// These sums, and the other resources that the pods of the manifests request, such as GPUs.
 pub fn amounts_of(sums: &Resources, manifests: &[Value]) -> Amounts {
     let mut all = Amounts::new();
-    for pods in manifests.iter().filter_map(|one| pods_of(one).ok()?) {
+    for pods in manifests
+        .iter()
+        .flat_map(|one| all_pods(one).unwrap_or_default())
+    {
         for (name, amount) in Requests::of(&pods.template["spec"], &Value::Null).amounts {
             let sum = all.entry(name).or_default();
             *sum = sum.saturating_add(amount.saturating_mul(pods.count));

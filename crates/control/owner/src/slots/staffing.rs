@@ -196,7 +196,11 @@ impl Round<'_> {
     fn worst(&self, problem: &Problem) -> Option<SlotNumber> {
         let appraised = appraise(problem);
         let pin = self.app.policy.pin.as_deref();
-        let has_jobs = self.stored.newest.without_jobs.is_some();
+        // The newest spec may have no `jobs` any more, while only one copy has them.
+        let lacks_jobs =
+            |slot: &SlotState| slot.assigned_variant().is_some_and(|one| one.without_jobs);
+        let has_jobs =
+            self.stored.newest.without_jobs.is_some() || self.slots.iter().any(lacks_jobs);
         let rank = |slot: &&SlotState| {
             let site = appraised
                 .iter()

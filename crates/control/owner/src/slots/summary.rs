@@ -13,7 +13,6 @@ use krake_model::condition::{ConditionType, Reason};
 use krake_model::continuity::{Unready, UnreadyState};
 use krake_model::decision::Target;
 use krake_model::several::{RolloutState, RolloutStatus, SlotNumber};
-use krake_workload::jobs::JobKind;
 
 use super::Round;
 use super::state::SlotState;
@@ -211,7 +210,7 @@ impl Round<'_> {
             .iter()
             .filter(|_| self.stored.newest.without_jobs.is_none())
         {
-            let name = JobKind::Job.title(&job.name);
+            let name = krake_model::jobs::title_of(&job.name);
             let lacks = |slot: &&ApplicationStatus| {
                 !serves(slot) && !slot.completed_jobs.contains(&job.digest)
             };

@@ -5,7 +5,6 @@ use std::time::Duration;
 use krake_model::assignment::ReportedState;
 use krake_model::continuity::{Unready, UnreadyState};
 use krake_model::transfer::{Motive, Transfer};
-use krake_workload::jobs::JobKind;
 
 use super::Step;
 use crate::classify::is_up;
@@ -64,7 +63,7 @@ fn gate(app: &StoredApp, memory: &Memory, world: &dyn World, transfer: &Transfer
     };
     let named = |is_meant: &dyn Fn(&Unready) -> bool| {
         let names = all.iter().filter(|one| is_meant(one)).map(|one| {
-            let is_it = |job: &str| JobKind::Job.name_in(&one.name) == Some(job);
+            let is_it = |job: &str| krake_model::jobs::title_of(job) == one.name;
             let mut own = app.outline.jobs.iter();
             let cause = if own.any(|job| job.is_suspended && is_it(&job.name)) {
                 " (suspended, with completions that it would repeat; resume or delete it)"

@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 
+use krake_agent::jobs::Turns;
 use krake_agent::jobs::{Limits, Planner};
 use krake_agent::orders::Run;
-use krake_agent::power::jobs::Rollouts;
 use krake_agent::power::{Draw, Schedule, objection};
 use krake_driver::{JobOrder, TimedJob};
 use krake_model::jobs::JobState;
@@ -84,10 +84,10 @@ impl Power {
         if run.assignment.app.name != APP {
             return;
         }
-        let rollouts = Rollouts::default();
+        let turns = Turns::default();
         let limits = Limits {
             may_limit: true,
-            rollouts: Some(&rollouts),
+            turns: Some(&turns),
             ..Limits::default()
         };
         let (orders, all) = (limits.orders(run), &run.assignment.manifests);
@@ -143,7 +143,6 @@ impl Site {
                 name.clone()
             },
             state: JobState::Waiting,
-            width: 1,
             created: wall(now),
             measured: None,
             is_paused: false,

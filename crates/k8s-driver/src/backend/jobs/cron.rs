@@ -7,9 +7,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use krake_driver::OpenRun;
 use krake_driver::TimedJob;
 use krake_model::cause::{Warning, WarningKind};
 use krake_model::condition::EventReason;
+use krake_model::keys::WAITING;
 use krake_model::{AppUid, Viewed as _};
 use krake_workload::jobs::{JobEnd, JobKind, JobView, Suspension};
 use krake_workload::list;
@@ -42,6 +44,8 @@ pub(super) struct Runs {
     /// Why the newest run with a result fails, if it does.
     failure: Option<String>,
     pub(super) waiting: Vec<TimedJob>,
+    /// Those that run, each with its pods.
+    pub(super) open: Vec<(OpenRun, u64)>,
 }
 
 /// A time of a status. A cluster writes all times in one form, so they compare as texts.
@@ -93,7 +97,36 @@ fn failure_of(
     Some("its last Job was removed without a success".to_owned())
 }
 
+/// The runs of a CronJob that are neither suspended nor over.
+fn open_runs(object: &ObjectRef, cron: &Value, jobs: &[Value]) -> Vec<(OpenRun, u64)> {
+    let own = jobs
+        .iter()
+        .filter(|job| job.view().is_owned_by(cron) && !job.view().is_deleted());
+    let open = own.filter_map(|job| {
+        let view = Some(JobView::live(JobKind::Job, job))
+            .filter(|it| it.end().is_none() && it.suspension().is_none())?;
+        let run = OpenRun {
+            name: view.name().to_owned(),
+            component: object.title(),
+            created: job.view().created()?,
+            // The node cannot suspend a run that Kueue has started.
+            is_admitted: job.view().label(WAITING).is_some() || view.is_queued(),
+        };
+        Some((run, view.width()))
+    });
+    open.collect()
+}
+
 impl Jobs {
+    /// The runs of an application's CronJobs that are neither suspended nor over.
+    pub(crate) fn open_runs(&self, app: AppUid) -> Vec<OpenRun> {
+        let all = self.runs.lock();
+        let crons = all.get(&app).into_iter().flat_map(BTreeMap::values);
+        crons
+            .flat_map(|runs| &runs.open)
+            .map(|(run, _)| run.clone())
+            .collect()
+    }
     /// The warning of a copy with CronJobs that fail. It names no Job, so that it stays the same
     /// from run to run.
     pub(crate) fn failing_runs(&self, ledger: &Ledger) -> Option<Warning> {
@@ -129,7 +162,8 @@ impl Jobs {
                 return is_open || !list(&cron["status"], "active").is_empty();
             };
             runs.failure.take_if(|_| !is_unproven(cron));
-            (is_open || !runs.waiting.is_empty()) && runs.asked.0 != cron.view().version()
+            (is_open || !runs.waiting.is_empty() || !runs.open.is_empty())
+                && runs.asked.0 != cron.view().version()
                 || is_unproven(cron) && runs.asked.1.elapsed() >= ASKED_AGAIN
         });
         (ledger.uid, ledger.namespace.clone(), crons)
@@ -165,6 +199,7 @@ impl Jobs {
                 asked: (cron.view().version().to_owned(), Instant::now()),
                 failure: failure_of(&cron, &jobs, before, trouble).filter(|_| is_unproven(&cron)),
                 waiting: runs_of(&object, &cron, &jobs),
+                open: open_runs(&object, &cron, &jobs),
                 name: object.name,
             };
             self.runs.lock().entry(app).or_default().insert(uid, runs);

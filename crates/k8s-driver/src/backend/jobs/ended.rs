@@ -5,18 +5,22 @@ use futures::stream::{self, StreamExt};
 use krake_driver::BackendError;
 use krake_model::keys::{APP_ANNOTATION, ENDED_LABEL};
 use krake_model::{AppKey, AppUid, Viewed as _};
-use krake_workload::jobs::JobEnd;
+use krake_workload::jobs::{JobKind, JobView};
 use krake_workload::shipped::origin;
+use kube::ResourceExt as _;
 use kube::api::{Api, DeleteParams, DynamicObject, Patch, PatchParams, Preconditions};
 use serde_json::{Value, json};
 use tracing::debug;
 
-use super::{Jobs, Marks, job_named};
+use super::{Jobs, Marks};
 use crate::backend::AT_ONCE;
+use crate::backend::Inner;
 use crate::backend::sharing::app_named;
 use crate::cache::{Cache, Noticed};
 use crate::cluster::{Cluster, call, call_unless};
+use crate::fit::JOB_SET_NAME;
 use crate::ledger::ObjectRef;
+use crate::readiness::runs_once;
 
 /// The most Jobs that one call removes, so that it does not delay the site's next report.
 const REMOVED_MAX: usize = 200;
@@ -54,12 +58,17 @@ impl Jobs {
         found: &DynamicObject,
         marks: Marks,
     ) -> Result<bool, BackendError> {
-        if *object != job_named(&object.name) || found.metadata.deletion_timestamp.is_some() {
+        if !runs_once(&object.api_version, &object.kind)
+            || found.metadata.deletion_timestamp.is_some()
+        {
             return Ok(false);
         }
         let value = json!(found);
-        let job = read(app, &value).filter(|_| JobEnd::in_status(&value["status"]).is_some());
-        let Some(job) = job.filter(|job| self.is_kept(&object.name, job)) else {
+        let ended = object
+            .job(&value)
+            .filter(|job| job.end().is_some() && !job.lingers());
+        let job = ended.map(JobView::label).zip(read(app, &value));
+        let Some((label, job)) = job.filter(|(label, job)| self.is_kept(label, job)) else {
             return Ok(false);
         };
         let mut patch = json!({"metadata": {"uid": job.uid, "labels": {ENDED_LABEL: "true"}}});
@@ -69,17 +78,17 @@ impl Jobs {
         let (params, patch) = (PatchParams::default(), Patch::Merge(patch));
         call("keeping a Job", api.patch(&object.name, &params, &patch)).await?;
         let place = found.metadata.namespace.clone().unwrap_or_default();
-        self.ended.lock().insert((place, object.name.clone()), job);
+        self.ended.lock().insert((place, label), job);
         Ok(true)
     }
 
     /// Follows the watch of Jobs.
     pub(crate) fn note(&self, noticed: &Noticed, marks: impl Fn() -> Marks) {
-        let (value, name) = (&*noticed.value, &noticed.object.name);
-        if noticed.object != job_named(name) {
+        let value = &*noticed.value;
+        let Some(job) = noticed.object.job(value) else {
             return;
-        }
-        let key = (noticed.namespace.clone(), name.clone());
+        };
+        let key = (noticed.namespace.clone(), job.label());
         if noticed.is_gone {
             let jobs = &mut self.ended.lock();
             if jobs
@@ -129,16 +138,31 @@ impl Jobs {
         let ended = self.ended.lock();
         let mut from = ended.range((place.to_owned(), String::new())..);
         from.next().is_some_and(|((first, _), _)| first == place)
-            || cache.is_listing("batch/v1", krake_workload::jobs::JobKind::Job.name())
+            || JobKind::ONCE
+                .iter()
+                .any(|kind| !kind.is_custom() && cache.is_listing(kind.api_version(), kind.name()))
     }
 
-    /// Whether a pod belongs to such a Job.
+    /// Whether a pod belongs to such a Job, or is one.
     pub(crate) fn is_of_ended_job(&self, pod: &DynamicObject) -> bool {
-        let (ended, place) = (self.ended.lock(), &pod.metadata.namespace);
-        pod.metadata.owner_references.iter().flatten().any(|owner| {
-            let key = (place.clone().unwrap_or_default(), owner.name.clone());
-            ended.get(&key).is_some_and(|job| job.uid == owner.uid)
-        })
+        let (ended, place) = (
+            self.ended.lock(),
+            pod.metadata.namespace.clone().unwrap_or_default(),
+        );
+        let (labels, owners) = (pod.labels(), pod.owner_references().iter());
+        let of_set = labels
+            .get(JOB_SET_NAME)
+            .map(|set| JobKind::JobSet.label(set));
+        labels.contains_key(ENDED_LABEL)
+            || of_set.is_some_and(|set| ended.contains_key(&(place.clone(), set)))
+            || owners.into_iter().any(|owner| {
+                let label = JobKind::named(&owner.api_version, &owner.kind)
+                    .unwrap_or(JobKind::Job)
+                    .label(&owner.name);
+                ended
+                    .get(&(place.clone(), label))
+                    .is_some_and(|job| job.uid == owner.uid)
+            })
     }
 
     /// Deletes the Jobs that the federation no longer has. The next call repeats what has failed.
@@ -153,8 +177,14 @@ impl Jobs {
                 resource_version: None,
             });
             let removed = async {
-                let api = cluster.jobs(&place).await?;
-                call_unless(404, "removing a Job", api.delete(&name, &params)).await
+                let (kind, name) = JobKind::split(&name);
+                let (resource, _) = cluster.resource(kind.api_version(), kind.name()).await?;
+                let api = Api::<DynamicObject>::namespaced_with(
+                    cluster.client.clone(),
+                    &place,
+                    &resource,
+                );
+                call_unless(404, "removing a Job", api.delete(name, &params)).await
             };
             match removed.await {
                 // Otherwise the watch shows its removal.
@@ -166,5 +196,17 @@ impl Jobs {
         stream::iter(unwanted)
             .for_each_concurrent(AT_ONCE, remove)
             .await;
+    }
+}
+
+impl Inner {
+    /// Watches each kind of Job that the cluster serves. After a restart, only these watches show the
+    /// Jobs that are kept.
+    pub(in crate::backend) fn watch_jobs(&self) {
+        for kind in JobKind::ONCE {
+            if let Some((resource, _)) = self.cluster.known(kind.api_version(), kind.name()) {
+                self.cache.watch(&self.cluster.client, &resource);
+            }
+        }
     }
 }

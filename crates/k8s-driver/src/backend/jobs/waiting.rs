@@ -1,12 +1,15 @@
-//! Holds back the Jobs that may wait for an hour or for power, and starts them when the node says
+//! Holds back the Jobs that wait for an hour or for their turn, and starts them when the node says
 //! so.
 //!
 //! Such a Job is created suspended and with a label, and a CronJob gets both in its template. The
 //! label tells it from a Job that its user or a lease has suspended. All state is in the Jobs, so a
 //! restart of the node changes nothing.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
+use std::time::Instant;
 
+use krake_driver::Width;
 use krake_driver::{BackendError, JobOrder, TimedJob, Workload};
 use krake_model::jobs::{JobState, JobStatus};
 use krake_model::keys::{STARTED, WAITING};
@@ -24,6 +27,7 @@ use crate::cluster::{call, write};
 use crate::leases::is_waiting;
 use crate::ledger::{Ledger, ObjectRef};
 use crate::readiness::Health;
+use crate::readiness::runs_once;
 
 /// The field manager of a start. An apply then leaves these fields alone.
 const MANAGER: &str = "krake-start";
@@ -36,6 +40,15 @@ fn started(job: &Value) -> Option<JobStatus> {
     serde_json::from_str(job.view().annotation(STARTED)?).ok()
 }
 
+/// Whether nothing of an application runs after the end of its Jobs.
+pub(super) fn has_only_jobs(ledger: &Ledger) -> bool {
+    let mut objects = ledger.objects.iter();
+    objects.all(|one| {
+        runs_once(&one.api_version, &one.kind)
+            || is_passive(&format!("{}/{}", one.api_version, one.kind))
+    })
+}
+
 /// The health of an object that may be a Job that waits, or has waited.
 ///
 /// Beside other workloads, such a Job counts as little as the run of a CronJob, unless it fails.
@@ -45,10 +58,9 @@ pub(crate) fn health(ledger: &Ledger, usual: Health, job: &Value) -> Health {
     if usual.broken || !waits && !job.view().has(STARTED) {
         return usual;
     }
-    let mut objects = ledger.objects.iter();
-    match objects.all(|one| is_passive(&format!("{}/{}", one.api_version, one.kind))) {
+    match has_only_jobs(ledger) {
         true if waits && JobSettings::of(job).timing().is_none() => {
-            Health::waiting("the job waits for the site's power limit")
+            Health::waiting("the job waits for its turn at the site")
         }
         true if waits => Health::waiting("the job waits for a better hour"),
         true => usual,
@@ -72,9 +84,9 @@ fn timed(job: &Value, component: &ObjectRef) -> Option<TimedJob> {
     };
     Some(TimedJob {
         name: job.view().try_name()?.to_owned(),
-        component: format!("{}/{}", component.kind, component.name),
+        component: component.title(),
         state,
-        width: job["spec"]["parallelism"].as_u64().unwrap_or(1),
+
         created: job.view().created()?,
         measured: None,
         is_paused: false,
@@ -127,13 +139,13 @@ pub(crate) async fn obey(
     object: &ObjectRef,
     manifest: &mut Value,
 ) -> Result<(), BackendError> {
-    let pods = JobView::of(manifest).and_then(|job| job.pods().ok()?);
-    let count = pods.map_or(0, |pods| pods.count);
+    let job = JobView::of(manifest);
+    let (count, is_suspendable) = job.map_or((0, false), |job| (job.width(), job.is_suspendable()));
     let width = order.width.filter(|width| *width < count);
     if order.is_paused && manifest["spec"].is_object() {
         manifest["spec"]["suspend"] = true.into();
     }
-    if order.hold.is_none() && width.is_none() {
+    if !is_suspendable || order.hold.is_none() && width.is_none() {
         return Ok(());
     } else if let Some(template) = manifest.pointer_mut("/spec/jobTemplate") {
         suspend(template);
@@ -144,7 +156,8 @@ pub(crate) async fn obey(
     let suspension = JobView::live(JobKind::Job, &live).suspension();
     if let Some(width) = width {
         let present = live["spec"]["parallelism"].as_u64();
-        let present = present.filter(|_| suspension != Some(Suspension::Site));
+        let present =
+            present.filter(|_| !matches!(suspension, Some(Suspension::Site | Suspension::User)));
         manifest["spec"]["parallelism"] = width.max(present.unwrap_or(0)).min(count).into();
     }
     if order.suspends(&live) {
@@ -154,6 +167,38 @@ pub(crate) async fn obey(
 }
 
 impl Jobs {
+    /// The pods of an application's Jobs that have not ended, and of the runs of its CronJobs.
+    pub(crate) fn widths(&self, cache: &Cache, ledger: &Ledger) -> BTreeMap<String, Width> {
+        let once = ledger
+            .objects
+            .iter()
+            .filter(|one| runs_once(&one.api_version, &one.kind));
+        let once = once.filter_map(|object| {
+            let live = cache.get(ledger.uid, object, &ledger.namespace)?;
+            let job = object.job(&live).filter(|job| job.end().is_none())?;
+            let now = if is_waiting(&live) { 0 } else { job.width() };
+            // Without `completions`, a Job gets no further pod after its first success.
+            let rest = if live["status"]["succeeded"].as_u64() > Some(0) {
+                now
+            } else {
+                u64::MAX
+            };
+            Some((
+                object.title(),
+                Width {
+                    now,
+                    useful: job.completions_left().unwrap_or(rest),
+                },
+            ))
+        });
+        let (mut all, runs) = (BTreeMap::from_iter(once), self.runs.lock());
+        let crons = runs.get(&ledger.uid).into_iter().flat_map(BTreeMap::values);
+        for (run, pods) in crons.flat_map(|runs| &runs.open) {
+            all.entry(run.component.clone()).or_default().now += pods;
+        }
+        all
+    }
+
     /// The Jobs of an application that may wait.
     pub(crate) fn timed(&self, cache: &Cache, ledger: &Ledger) -> Vec<TimedJob> {
         let jobs = of_kind(cache, ledger, JobKind::Job);
@@ -168,27 +213,72 @@ impl Jobs {
 }
 
 impl Inner {
+    /// The namespace of an application's Job, and whether that is the run of a CronJob.
+    fn place_of_job(&self, app: AppUid, name: &str) -> Option<(String, bool)> {
+        let known = self.known.lock();
+        let ledger = &known.get(&app)?.ledger;
+        let is_run = !ledger.objects.contains(&job_named(name));
+        let has_run = || {
+            self.jobs.open_runs(app).iter().any(|run| run.name == name)
+                || self
+                    .jobs
+                    .timed(&self.cache, ledger)
+                    .iter()
+                    .any(|run| run.name == name)
+        };
+        (!is_run || has_run()).then(|| (ledger.namespace.clone(), is_run))
+    }
+
+    /// Lets the next apply create a Job that is withheld. Returns whether it is one.
+    fn let_come(&self, app: AppUid, label: &str) -> bool {
+        let (mut known, (kind, name)) = (self.known.lock(), JobKind::split(label));
+        let plain = known.get_mut(&app).and_then(|known| known.plain.as_mut());
+        let released = plain.and_then(|plain| {
+            plain
+                .withheld
+                .get_mut(&ObjectRef::of_job(kind, name))?
+                .has_come = true;
+            plain.due = Some(Instant::now());
+            // An error only means that there is no receiver.
+            Some(self.changes.send(app))
+        });
+        released.is_some()
+    }
+
     pub(in crate::backend) async fn start_job(
         &self,
         app: AppUid,
-        job: &JobStatus,
+        name: &str,
+        pods: Option<u64>,
+        plan: Option<&JobStatus>,
     ) -> Result<(), BackendError> {
-        let place = self.known.lock().get(&app).and_then(|known| {
-            let timed = self.jobs.timed(&self.cache, &known.ledger);
-            let is_own = timed.iter().any(|timed| timed.name == job.name);
-            is_own.then(|| known.ledger.namespace.clone())
-        });
-        let Some(place) = place else {
-            return Ok(());
-        };
-        // A Job that has only waited for power runs like any other.
-        let started = (job.deadline > job.submitted).then(|| json!(job).to_string());
-        let patch = json!({
-            "metadata": {"labels": {WAITING: null}, "annotations": {STARTED: started}},
-            "spec": {"suspend": false},
-        });
-        self.patch_job(app, (&place, &job.name), is_waiting, patch)
-            .await?;
+        // A Job that has only waited for its turn runs like any other.
+        let started = plan
+            .filter(|plan| plan.deadline > plan.submitted)
+            .map(|plan| json!(plan).to_string());
+        if !self.let_come(app, name)
+            && let Some((place, is_run)) = self.place_of_job(app, name)
+        {
+            let patch = |live: &Value| {
+                let job = JobView::live(JobKind::Job, live);
+                let label = json!({WAITING: is_run.then_some("false")});
+                let mut patch = match job.suspension() {
+                    _ if job.end().is_some() => return None,
+                    Some(Suspension::Site) => {
+                        json!({"metadata": {"labels": label, "annotations": {STARTED: started}},
+                        "spec": {"suspend": false}})
+                    }
+                    None if is_run => json!({"metadata": {"labels": label}}),
+                    None if pods > Some(job.width()) => json!({}),
+                    _ => return None,
+                };
+                if let Some(pods) = pods.filter(|pods| *pods != job.width()) {
+                    patch["spec"]["parallelism"] = pods.into();
+                }
+                Some(patch)
+            };
+            self.patch_job(app, (&place, name), patch).await?;
+        }
         if let Some(known) = self.known.lock().get_mut(&app) {
             // The copy was ready only because the Job did not count yet.
             known.was_ready &= started.is_some();
@@ -197,31 +287,24 @@ impl Inner {
     }
 
     pub(crate) async fn stop_job(&self, app: AppUid, name: &str) -> Result<(), BackendError> {
-        let place = self.known.lock().get(&app).and_then(|known| {
-            let is_own =
-                of_kind(&self.cache, &known.ledger, JobKind::Job).any(|(job, _)| job.name == name);
-            is_own.then(|| known.ledger.namespace.clone())
-        });
-        let Some(place) = place else {
+        let Some((place, _)) = self.place_of_job(app, name) else {
             return Ok(());
         };
-        let runs = |job: &Value| {
-            let job = JobView::live(JobKind::Job, job);
-            job.suspension().is_none() && job.end().is_none()
+        let patch = |live: &Value| {
+            let (job, mut patch) = (JobView::live(JobKind::Job, live), json!({"spec": {}}));
+            suspend(&mut patch);
+            (job.suspension().is_none() && job.end().is_none()).then_some(patch)
         };
-        let mut patch = json!({"spec": {}});
-        suspend(&mut patch);
-        self.patch_job(app, (&place, name), runs, patch).await
+        self.patch_job(app, (&place, name), patch).await
     }
 
-    /// Changes a Job if it `needs` that. The change does not count as drift, whose repairs back
+    /// Changes a Job if there is a `patch` for it. The change does not count as drift, whose repairs back
     /// off.
     async fn patch_job(
         &self,
         app: AppUid,
         (place, name): (&str, &str),
-        needs: fn(&Value) -> bool,
-        mut patch: Value,
+        patch: impl FnOnce(&Value) -> Option<Value>,
     ) -> Result<(), BackendError> {
         let api = self.cluster.jobs(place).await?;
         let (what, object) = (format!("changing Job/{name}"), job_named(name));
@@ -229,7 +312,7 @@ impl Inner {
         let is_intact = |known: &Known| !known.drifted && !known.has_changed(&object, &live);
         let was_intact = self.known.lock().get(&app).is_some_and(is_intact);
         let mut changed = None;
-        if !live.is_null() && needs(&live) {
+        if let Some(mut patch) = patch(&live).filter(|_| !live.is_null()) {
             patch["metadata"]["uid"] = live.view().uid().into();
             let params = PatchParams {
                 field_manager: Some(MANAGER.to_owned()),

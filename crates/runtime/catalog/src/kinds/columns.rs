@@ -123,7 +123,12 @@ fn next_job(application: &Value) -> Value {
         return Value::Null;
     };
     if job.held {
-        return format!("held by the power limit at {}", job.site).into();
+        let how = match &job.cause {
+            Some(_) if job.barred => "cannot start",
+            Some(_) => "queued",
+            None => "held by the power limit",
+        };
+        return format!("{how} at {}", job.site).into();
     }
     let text = format!("{} at {}", job.start.to_seconds_string(), job.site);
     let saves = job

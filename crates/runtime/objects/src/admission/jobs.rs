@@ -5,14 +5,76 @@
 use std::collections::BTreeMap;
 
 use krake_kube_api::Cause;
+use krake_model::Viewed as _;
 use krake_model::keys::FINISH_WITHIN;
+use krake_model::keys::REQUIRE;
 use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::level::Feature;
+use krake_node_federation::federation::Federation;
+use krake_spec::constraint;
 use krake_workload::annotations;
 use krake_workload::jobs::Timing;
+use krake_workload::jobs::peers::takes_turns;
+use krake_workload::jobs::{JobKind, JobSettings, JobView, QUEUE_NAME, REQUIRE_MAX, has_end};
 use krake_workload::possible::Content;
 use krake_workload::title;
 use serde_json::Value;
+
+/// Refuses what a site's queue could not keep.
+fn check_queue(application: &Value, manifest: &Value) -> Result<(), String> {
+    let view = application.app_view();
+    if view.is_exclusive() && JobView::of(manifest).is_some_and(JobView::is_queued) {
+        Err(format!(
+            "`failover.mode: exclusive` does not allow the label {QUEUE_NAME}, because Kueue would resume a Job that has lost its lease: remove one of the two"
+        ))
+    } else if manifest.view().has(REQUIRE) && !view.is_composed() {
+        Err(format!(
+            "{REQUIRE} has an effect only on plain objects: use spec.placement.require"
+        ))
+    } else {
+        Ok(())
+    }
+}
+
+/// The fault in the constraints of a plain object, if a write changes them.
+pub(super) fn wrong_constraint(
+    federation: &Federation,
+    old: Option<&Value>,
+    object: &Value,
+) -> Option<Cause> {
+    let text = object.view().annotation(REQUIRE)?;
+    (old.and_then(|old| old.view().annotation(REQUIRE)) != Some(text)).then_some(())?;
+    let (all, definitions) = (JobSettings::of(object).require(), federation.definitions());
+    let restarts = JobKind::Pod.is(object)
+        && !matches!(
+            object["spec"]["restartPolicy"].as_str(),
+            Some("Never" | "OnFailure")
+        );
+    let why = if !Feature::Work.is_allowed(&federation.catalog) {
+        Feature::Work.needs()
+    } else if !has_end(object) || restarts {
+        "has an effect only on work that runs once: use `krakectl set --require`".to_owned()
+    } else if !(1..=REQUIRE_MAX).contains(&all.len()) {
+        format!("must have 1 to {REQUIRE_MAX} constraints, such as `country = DE, carbon < 200`")
+    } else {
+        let wrong = |one: &&str| {
+            Some(format!(
+                "`{one:.100}`: {}",
+                constraint::parse(one, &definitions).err()?
+            ))
+        };
+        all.iter().find_map(wrong)?
+    };
+    Some(Cause::new(format!("metadata.annotations[{REQUIRE}]"), why))
+}
+
+/// The warning for a new Job that would end early if it ran narrower.
+pub(super) fn warning(old: Option<&Value>, job: &Value) -> Option<String> {
+    let is_queue = takes_turns(job, &[]) && job["spec"]["completions"].is_null();
+    (old.is_none() && is_queue && job["spec"]["parallelism"].as_u64() > Some(1)).then(|| {
+        format!("{} has no `completions`, so it waits until all its pods fit. If they never can, it runs with fewer, and gets no further pod after its first success", title(job))
+    })
+}
 
 /// The faults of an Application, by a key that is the same wherever the fault is written.
 fn faults(application: &Value, is_allowed: bool) -> BTreeMap<String, Cause> {
@@ -23,6 +85,7 @@ fn faults(application: &Value, is_allowed: bool) -> BTreeMap<String, Cause> {
     }
     for possible in Content::of(application).objects(|_| true) {
         let why = match annotations::check(&possible.object)
+            .and_then(|()| check_queue(application, &possible.object))
             .and_then(|()| Timing::read(&possible.object))
         {
             Err(why) => why,

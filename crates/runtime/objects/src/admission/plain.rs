@@ -3,6 +3,7 @@
 use krake_kube_api::managed::BEFORE_FIRST_APPLY;
 use krake_kube_api::{ApiError, Cause, Kind};
 use krake_model::ids::is_dns_label;
+use krake_model::jobs::{JobKind, title_of};
 use krake_model::keys::{ASSIGNED, PLACED, REFUSED, SITE};
 use krake_model::plain::{APP, app_of};
 use krake_model::{AppKey, ApplicationSpec, Viewed as _};
@@ -12,8 +13,10 @@ use krake_node_catalog::level::Feature;
 use krake_node_catalog::records;
 use krake_node_federation::federation::Federation;
 use krake_plain::batch::choice;
+use krake_plain::batch::{Placed, Tie};
 use krake_plain::{bundle, derived};
 use krake_spec::{Defaults, resolve};
+use krake_workload::jobs::has_end;
 use krake_workload::{shipped, title};
 use serde_json::{Value, json};
 
@@ -135,8 +138,10 @@ pub(super) fn schema(catalog: &Catalog, write: &mut Write<'_>) -> Result<(), Api
         default_grace(write.old, write.object);
     }
     keep_annotations(&OURS, write.old, write.object);
-    if write.is_job() {
+    if write.has_end() {
         keep_annotations(&[PLACED, SITE], write.old, write.object);
+    }
+    if write.is_job() {
         // The Job that its client has read may have had another site.
         if let Some(Value::Object(labels)) = write.object.pointer_mut("/metadata/labels") {
             labels.remove(SITE);
@@ -158,18 +163,36 @@ impl Write<'_> {
     pub(super) fn is_job(&self) -> bool {
         self.class() == Class::Plain && self.kind.kind == "Job"
     }
+
+    /// Whether it is a plain object of a kind that runs once.
+    pub(super) fn has_end(&self) -> bool {
+        matches!(self.class(), Class::Plain | Class::Custom) && has_end(self.object)
+    }
 }
 
 impl Checks {
     /// Notes in a new Job whether it must stay with its namespace.
     pub(super) fn note_job(&self, write: &mut Write<'_>) {
         let (catalog, seals) = (self.catalog(), &self.federation.seals);
-        if write.is_job()
-            && write.old.is_none()
-            && Feature::Batches.is_allowed(catalog)
-            && seals.holders(catalog, write.namespace()).is_none()
-        {
-            choice::first(write.object).note(write.object);
+        if !write.has_end() || write.old.is_some() {
+            return;
+        }
+        let is_sealed = seals.holders(catalog, write.namespace()).is_some();
+        let feature = if write.is_job() && !is_sealed {
+            Feature::Batches
+        } else {
+            Feature::Work
+        };
+        let restarts = write.kind.kind == "Pod"
+            && !matches!(
+                write.object["spec"]["restartPolicy"].as_str(),
+                Some("Never" | "OnFailure")
+            );
+        if feature.is_allowed(catalog) && !restarts {
+            let sealed = is_sealed.then(|| Placed::Stays(Tie::Sealed, String::new()));
+            sealed
+                .unwrap_or_else(|| choice::first(write.object))
+                .note(write.object);
         }
     }
 
@@ -192,6 +215,7 @@ impl Checks {
             write.object,
         );
         causes.extend(faults.into_iter().map(about_object));
+        causes.extend(jobs::wrong_constraint(federation, write.old, write.object));
         write.refuse(causes)?;
         match write.old.is_none() && resource(write.kind) == "secrets" {
             true => self.release(write.object),
@@ -230,7 +254,8 @@ pub(crate) fn application(
     }
     if let Some(job) = AppKey::new(namespace, name).job().filter(|_| old.is_some()) {
         let why = format!(
-            "follows the Job {job} and the policy of the Application {APP}: change one of these"
+            "follows {} and the policy of the Application {APP}: change one of these",
+            title_of(&job)
         );
         return match old.is_some_and(|old| old["spec"] == object["spec"]) {
             true => Ok(()),
@@ -285,8 +310,11 @@ pub(crate) fn check_deletion(catalog: &Catalog, application: &Value) -> Result<(
     let (namespace, name) = names(application);
     let is_needed = application.app_view().is_composed() && !application.view().is_deleted();
     if let Some(job) = AppKey::new(namespace, name).job().filter(|_| is_needed) {
+        let (kind, job) = JobKind::split(&job);
         return Err(ApiError::forbidden(format!(
-            "this Application runs a plain Job, and goes with it: kubectl delete job {job} -n {namespace}"
+            "this Application runs a plain {}, and goes with it: kubectl delete {} {job} -n {namespace}",
+            kind.name(),
+            kind.name().to_lowercase()
         )));
     }
     match is_needed

@@ -8,14 +8,18 @@ use std::collections::BTreeSet;
 use krake_consensus::Entry;
 use krake_kube_api::ApiError;
 use krake_model::Viewed as _;
-use krake_model::plain::{JOB_PREFIX, app_of};
+use krake_model::plain::app_of;
 use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::kinds::resource;
+use krake_node_catalog::level::Feature;
 use krake_node_catalog::{records, shares};
+use krake_plain::batch::width;
 use krake_plain::batch::{JOBS_BYTES_MAX, JOBS_MAX, Placed};
 use krake_plain::bundle::{self, BYTES_MAX, STORED_BYTES_MAX};
 use krake_spec::PLAIN_OBJECTS_MAX;
-use krake_workload::shipped::{has_ended, manifest_of, origin};
+use krake_workload::jobs::JobKind;
+use krake_workload::jobs::peers::{narrowed, takes_turns};
+use krake_workload::shipped::{has_ended, origin};
 use krake_workload::title;
 use serde_json::{Value, json};
 
@@ -28,19 +32,27 @@ use crate::stored;
 
 /// Why a Job is beyond the limits for all Jobs of its namespace, or could never start.
 fn job_refusal(catalog: &Catalog, quotas: &Quotas, write: &Write<'_>, key: &str) -> Option<String> {
-    let (namespace, manifest) = (write.namespace(), manifest_of(write.object));
-    let (entries, own) = (
+    let namespace = write.namespace();
+    let (mut entries, own) = (
         jobs::entries(catalog, namespace),
         write.object.to_string().len(),
     );
+    entries.retain(|(key, entry)| {
+        jobs::kind_of(key) == Some(JobKind::Job) || jobs::placed(key, entry).is_some()
+    });
     let others = entries.iter().filter(|(other, _)| other != key);
     let bytes = own + others.map(|(_, entry)| entry.value.len()).sum::<usize>();
     let grows = write
         .old
         .is_none_or(|old| shares::grows(Some(old), write.object));
-    let advice = format!(
-        "delete some (kubectl delete jobs -n {namespace} --field-selector status.succeeded=1), set ttlSecondsAfterFinished, or use another namespace"
-    );
+    let advice = match JobKind::Pod.is(write.object) {
+        true => format!(
+            "delete some (kubectl delete pods -n {namespace} --field-selector status.phase=Succeeded), or use another namespace"
+        ),
+        false => format!(
+            "delete some (kubectl delete jobs -n {namespace} --field-selector status.succeeded=1), set ttlSecondsAfterFinished, or use another namespace"
+        ),
+    };
     if write.old.is_none() && entries.len() >= JOBS_MAX {
         return Some(format!(
             "a namespace has at most {JOBS_MAX} Jobs, finished ones included: {advice}"
@@ -54,13 +66,18 @@ fn job_refusal(catalog: &Catalog, quotas: &Quotas, write: &Write<'_>, key: &str)
             "it has {own} bytes, the limit is {BYTES_MAX}: put large files into an image"
         ));
     }
-    let alone = json!({"metadata": {"name": JOB_PREFIX}, "spec": {"source": {"namespace": {}, "manifests": [manifest]}}});
     let is_changed = write
         .old
         .is_none_or(|old| old["spec"] != write.object["spec"]);
-    quotas
-        .refusal_by_itself(namespace, &alone)
-        .filter(|_| is_changed)
+    let refusal = quotas
+        .refusal_of_job(namespace, write.object)
+        .filter(|_| is_changed)?;
+    let services = catalog.read_all(&records::objects("services", namespace));
+    let services = Vec::from_iter(services.into_iter().map(|(_, service, _)| service));
+    match Feature::Work.is_allowed(catalog) && takes_turns(write.object, &services) {
+        true => quotas.refusal_of_job(namespace, &narrowed(write.object, 1)),
+        false => Some(refusal),
+    }
 }
 
 /// Refuses an object with which its namespace would grow beyond a limit.
@@ -88,11 +105,11 @@ pub(super) async fn check(
         quotas.count_refusal(&key, object).map_or(Ok(()), refuse)?;
     }
     let entry = write
-        .is_job()
+        .has_end()
         .then(|| catalog.get(catalog.group_of(&app), &key))
         .flatten();
     let placed = Placed::of(object).or_else(|| jobs::placed(&key, entry.as_ref()?));
-    if let Some(placed) = placed.filter(|_| write.is_job()) {
+    if let Some(placed) = placed.filter(|_| write.has_end()) {
         job_refusal(catalog, quotas, write, &key).map_or(Ok(()), refuse)?;
         // Such a Job waits until its namespace has the capacity for it.
         if placed.is_apart() || write.old.is_none() {
@@ -130,13 +147,20 @@ pub(super) async fn check(
     let is_sent = |one: &Value| one.view().try_uid().is_some_and(|uid| uids.contains(uid));
     objects
         .retain(|one| Placed::of(one).is_none() || is_sent(one) && !has_ended(one) || is_own(one));
+    // A Job counts with the pods that its quota has left it.
+    let could_fit = |job: &Value| quotas.refusal_of_job(namespace, job).is_none();
+    width::lower(&mut objects, manifests, could_fit);
     let old = bundle::of(&objects, manifests);
     match objects.iter().position(|one| {
         is_own(one) || title(one) == title(object) && one["apiVersion"] == object["apiVersion"]
     }) {
-        Some(at) => objects[at] = object.clone(),
+        Some(at) => {
+            let note = Placed::of(&std::mem::replace(&mut objects[at], object.clone()));
+            note.iter().for_each(|note| note.note(&mut objects[at]));
+        }
         None => objects.push(object.clone()),
     }
+    width::lower(&mut objects, manifests, could_fit);
     let new = bundle::of(&objects, &old);
     let count = new.len() + rights()?.len();
     if own.is_none() && count > PLAIN_OBJECTS_MAX {

@@ -45,6 +45,7 @@ impl Checks {
             }
             Class::Plain => {
                 warnings = plain::warnings(federation, object);
+                of_spec.extend(super::jobs::warning(old, object));
                 warnings.extend(traffic::of_object(federation, object));
                 warnings.extend(traffic::of_service(federation, old, object));
                 warnings.extend(ingresses::unpublished(federation, old, object).await);

@@ -40,9 +40,8 @@ impl Arrivals {
     /// The arrivals after a write to a key.
     pub(super) fn after(before: Option<Self>, key: &str, now: Instant) -> Self {
         let is_of = |plural| key.starts_with(&records::kind_prefix(plural));
-        let may_tie = ![jobs::PLURAL, "configmaps", "secrets"]
-            .into_iter()
-            .any(is_of);
+        let may_tie =
+            jobs::kind_of(key).is_none() && !["configmaps", "secrets"].into_iter().any(is_of);
         let stream = before.filter(|before| !may_tie && now - before.last < STREAM_GAP);
         Self {
             last: now,
@@ -72,11 +71,17 @@ impl Arrivals {
     }
 }
 
-fn home(federation: &Federation, namespace: &str, application: &Value) -> Option<Home> {
-    let (site, _) = active_site(application)?;
-    let (resolving, _) = jobs::resolving(federation, namespace, Some(site))?;
-    if resolving.iter().all(|one| one == site) {
-        return Some(Home::Only);
+fn home(federation: &Federation, namespace: &str, contents: &Contents) -> Option<Home> {
+    let (site, _) = active_site(contents.application.as_ref()?)?;
+    if contents
+        .objects
+        .iter()
+        .any(|one| krake_workload::needs::kind_of(one) == "v1/Service")
+    {
+        let (resolving, _) = jobs::resolving(federation, namespace, Some(site))?;
+        if resolving.iter().all(|one| one == site) {
+            return Some(Home::Only);
+        }
     }
     let (moment, jobs) = (federation.moment(), krake_workload::jobs::JOB);
     let mut backends = moment.sites().iter();
@@ -119,7 +124,7 @@ pub(super) fn choose(
     }
     ripe.sort_by_key(|(_, entry)| entry.created);
     let application = contents.application.as_ref().unwrap_or(&Value::Null);
-    let home = home(federation, namespace, application).unwrap_or_default();
+    let home = home(federation, namespace, contents).unwrap_or_default();
     let mut chooser = Chooser::new(
         &contents.objects,
         &contents.rights,
@@ -136,7 +141,7 @@ pub(super) fn choose(
                 continue;
             }
             Placed::Undecided if is_patient => continue,
-            Placed::Undecided => Placed::Stays(Tie::Unreachable, String::new()),
+            Placed::Undecided => chooser.without_home(),
             placed => placed,
         };
         placed.note(&mut job);

@@ -24,10 +24,12 @@ use krake_node_catalog::sealed::{Holding, Seals};
 use krake_node_catalog::{custom, frozen};
 use krake_node_federation::federation::Federation;
 use krake_owner::status::EventDraft;
+use krake_plain::batch::width;
 use krake_plain::batch::{Placed, choice};
 use krake_plain::bundle;
 use krake_plain::compose::{self, Contents, Step};
 use krake_spec::{MANIFEST_BYTES_MAX, PLAIN_OBJECTS_MAX};
+use krake_workload::jobs::peers::selects;
 use krake_workload::possible::Content;
 use krake_workload::restricted;
 use krake_workload::shipped::manifest_of;
@@ -248,7 +250,7 @@ impl Composer {
         }
         // A deletion needs no signature: it stops the copies, and they keep their volumes.
         if !is_ending && self.seals.holders(catalog, namespace).is_some() {
-            return self.sync_sealed(namespace).await.map(|()| None);
+            return self.sync_sealed(namespace).await;
         } else if !self.leads(namespace) {
             return Ok(None);
         }
@@ -279,6 +281,9 @@ impl Composer {
             }
         }
         mark_optional(catalog, &entries, &mut contents.objects);
+        let all_apart = apart.clone();
+        let read_apart = || stored::parse(&all_apart).unwrap_or_default();
+        let own_services = choice::take_own_services(&mut contents.objects, read_apart);
         apart.retain(|(key, entry)| jobs::placed(key, entry) == Some(Placed::Undecided));
         let arrivals = self.arrivals.lock().get(namespace).copied();
         let left = arrivals.map_or(Duration::ZERO, |it| it.until_quiet(Instant::now()));
@@ -286,6 +291,11 @@ impl Composer {
         // A Job that has changed meanwhile must not hold back the other objects.
         let noted = self.propose(namespace, &choices.notes).await;
         if noted.is_ok() {
+            let is_needed =
+                |service: &Value| choices.staying.iter().any(|job| selects(service, job));
+            contents
+                .objects
+                .extend(own_services.into_iter().filter(is_needed));
             contents.objects.extend(choices.staying);
         }
         let is_full = self.leave_out_jobs(namespace, &mut contents);
@@ -319,22 +329,26 @@ impl Composer {
         let decision = placement.and_then(|(placement, _)| placement.status.decision);
         let is_unplaceable = decision.is_some_and(|one| one.outcome == Outcome::Unplaceable);
         let yields = is_unplaceable && choice::yield_to_others(&mut contents.objects, old);
-        let waits = choice::leave_out(
-            &mut contents.objects,
-            old.manifests(),
-            most,
-            is_within_quota,
-        );
+        let (objects, before) = (&mut contents.objects, old.manifests());
+        let could_fit = |job: &Value| quotas.refusal_of_job(namespace, job).is_none();
+        let wide = match has_quota {
+            true => width::lower(objects, before, could_fit),
+            false => BTreeMap::new(),
+        };
+        let waits = choice::leave_out(objects, before, most, is_within_quota)
+            | width::raise(objects, &wide, before, is_within_quota);
         contents.has_other_jobs |= contents.objects.len() < count;
         yields || waits
     }
 
-    async fn sync_sealed(&self, namespace: &str) -> anyhow::Result<()> {
+    async fn sync_sealed(&self, namespace: &str) -> anyhow::Result<Option<Duration>> {
         let Some(holding) = self.holding(namespace) else {
-            return Ok(());
+            return Ok(None);
         };
-        if let Some(contents) = sealed::contents(&self.seals, &self.catalog, &holding).await? {
-            return self.compose(namespace, &contents, Some(&holding)).await;
+        if let Some(mut contents) = sealed::contents(&self.seals, &self.catalog, &holding).await? {
+            let is_full = self.leave_out_jobs(namespace, &mut contents);
+            self.compose(namespace, &contents, Some(&holding)).await?;
+            return Ok(is_full.then_some(WAIT_MAX));
         }
         let why = holding
             .blocking
@@ -342,8 +356,11 @@ impl Composer {
             .last()
             .map(|key| why_unverified(key));
         match why.zip(stored::application(&self.catalog, namespace)) {
-            Some((why, application)) => self.tell(namespace, &application, &why).await,
-            None => Ok(()),
+            Some((why, application)) => self
+                .tell(namespace, &application, &why)
+                .await
+                .map(|()| None),
+            None => Ok(None),
         }
     }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use futures::future::join_all;
 use krake_consensus::{Batch, Entry};
+use krake_model::jobs::JobKind;
 use krake_model::keys::SUMMARY;
 use krake_model::plain::{APP, JOB_PREFIX, app_of, app_of_job, kind_named};
 use krake_model::{AppKey, GroupId, Revision, Viewed as _};
@@ -19,8 +20,13 @@ use krake_node_catalog::{frozen, shares};
 use krake_node_federation::federation::Federation;
 use krake_plain::batch::Placed;
 use krake_plain::batch::child::{self, Inheritance, Shared};
+use krake_plain::batch::dispatch::site_of_pods;
 use krake_plain::batch::dispatch::{Child, Job, WAITING_OF_CLASS, plan, summary};
+use krake_plain::batch::width;
+use krake_workload::jobs::JobView;
 use krake_workload::jobs::SHARED;
+use krake_workload::jobs::peers::narrowed;
+use krake_workload::jobs::peers::takes_turns;
 use parking_lot::Mutex;
 use serde_json::Value;
 
@@ -44,8 +50,8 @@ type Policy = Read<(Inheritance, Option<String>)>;
 /// What the last reconciliation of a namespace has read.
 #[derive(Default)]
 struct Known {
-    /// `None` for a Job that is not placed by itself.
-    jobs: Read<Option<Job>>,
+    /// Each with its label. `None` for a Job that is not placed by itself.
+    jobs: Read<Option<(String, Job)>>,
     children: Read<Child>,
     policy: Policy,
     /// What Applications are made of, and the revisions of the shared objects.
@@ -108,8 +114,9 @@ impl Reconciler for Dispatcher {
     fn resync(&self, groups: &[GroupId]) {
         let catalog = self.catalog();
         for group in groups.iter().filter(|group| catalog.leads(**group)) {
-            let prefix = records::kind_prefix(jobs::PLURAL);
-            self.queue.extend(catalog.namespaces_under(*group, &prefix));
+            for prefix in JobKind::ONCE.map(|kind| records::kind_prefix(kind.plural())) {
+                self.queue.extend(catalog.namespaces_under(*group, &prefix));
+            }
             let others = catalog.namespaces_under(*group, APPLICATIONS).into_iter();
             self.queue
                 .extend(others.filter(|one| stored::job_application(catalog, one).is_some()));
@@ -148,7 +155,7 @@ impl Reconciler for Dispatcher {
         let mut known = std::mem::take(self.known.lock().entry(namespace.clone()).or_default());
         let done = self.sync(namespace, &mut known).await;
         let mut jobs = known.jobs.values().filter_map(|(_, job)| job.as_ref());
-        let is_open = !known.children.is_empty() || jobs.any(|job| !job.is_over);
+        let is_open = !known.children.is_empty() || jobs.any(|(_, job)| !job.is_over);
         match is_open {
             true => self.known.lock().insert(namespace.clone(), known),
             false => self.known.lock().remove(namespace),
@@ -184,9 +191,14 @@ impl Dispatcher {
             list("applications", JOB_PREFIX),
             |one, _| Child::of(one),
         )?;
-        refresh(&mut known.jobs, list(jobs::PLURAL, ""), |job, entry| {
-            (Placed::of(job) == Some(Placed::Alone)).then(|| Job::of(job, entry.created.number()))
-        })?;
+        refresh(
+            &mut known.jobs,
+            jobs::entries(catalog, namespace),
+            |job, entry| {
+                let view = JobView::job(job).filter(|_| Placed::of(job) == Some(Placed::Alone))?;
+                Some((view.label(), Job::of(job, entry.created.number())))
+            },
+        )?;
         let mut own = list("applications", APP);
         own.retain(|(key, _)| last_part(key) == APP);
         refresh(&mut known.policy, own, |one, _| {
@@ -230,8 +242,8 @@ impl Dispatcher {
         let children = BTreeMap::from_iter(children.map(|(name, (_, one))| (&**name, one)));
         let jobs = known
             .jobs
-            .iter()
-            .filter_map(|(key, (_, job))| Some((last_part(key), job.as_ref()?)));
+            .values()
+            .filter_map(|(_, job)| job.as_ref().map(|(label, job)| (&**label, job)));
         // A crowded shard gets no more of this namespace than it needs to work off its Jobs.
         let refusal = shares::refusal(catalog, catalog.group_of(&app_of(namespace)), namespace);
         let jobs = jobs.collect();
@@ -245,29 +257,37 @@ impl Dispatcher {
             anyhow::bail!("it is not known yet where the Services of the namespace resolve");
         }
         let revisions = |name: &str| {
-            let job = known
-                .jobs
-                .get(&records::object_key(jobs::PLURAL, namespace, name))?;
+            let job = known.jobs.get(&jobs::key_of(namespace, name))?;
             let child = known
                 .children
                 .get(&*records::app_key(&app_of_job(namespace, name)))?;
             Some((name.to_owned(), [job.0, child.0]))
         };
-        let mut compared = BTreeMap::from_iter(plan.kept.iter().filter_map(|name| revisions(name)));
+        let open = plan.kept.iter().filter(|name| !jobs[*name].is_over);
+        let mut compared = BTreeMap::from_iter(open.filter_map(|name| revisions(name)));
+        let is_narrow = |name: &str| children[name].width < jobs[name].width;
         let changed = compared
             .iter()
-            .filter(|(name, now)| known.compared.get(*name) != Some(now));
+            .filter(|(name, now)| known.compared.get(*name) != Some(now) || is_narrow(name));
         let changed = Vec::from_iter(changed.map(|(name, _)| name.clone()));
         let common = (&known.common.0, &known.common.1);
-        let (deleted, created, updated) = tokio::join!(
-            deletions,
-            self.create(namespace, &plan.created, common),
-            join_all(
-                changed
-                    .iter()
-                    .map(|name| self.update(namespace, name, common))
-            ),
+        let mut with_pods = known.common.0.clone();
+        with_pods.site = site_of_pods(&children)
+            .map(str::to_owned)
+            .or(with_pods.site);
+        let updates = join_all(
+            changed
+                .iter()
+                .map(|name| self.update(namespace, name, common)),
         );
+        let creations = self.create(namespace, &plan.created, (&with_pods, common.1));
+        let (deleted, (updated, created)) = tokio::join!(deletions, async {
+            match self.store.quotas.apply_to(namespace) {
+                // A Job that runs narrower gets freed quota before the next one does.
+                true => (updates.await, creations.await),
+                false => tokio::join!(updates, creations),
+            }
+        });
         for (name, _) in changed
             .iter()
             .zip(&updated)
@@ -301,7 +321,7 @@ impl Dispatcher {
 
     /// The stored Job, unless it has changed into one that must not start.
     fn job(&self, namespace: &str, name: &str) -> Option<Value> {
-        let key = records::object_key(jobs::PLURAL, namespace, name);
+        let key = jobs::key_of(namespace, name);
         let entry = self
             .catalog()
             .get(self.catalog().group_of(&app_of(namespace)), &key)?;
@@ -317,21 +337,25 @@ impl Dispatcher {
     ) -> anyhow::Result<()> {
         let quotas = &self.store.quotas;
         let write = async |new: Value| write_application(&self.store, new, None, None).await;
-        let new = names.iter().filter_map(|name| {
-            let new = child::application(&self.job(namespace, name)?, None, common);
-            Some((app_of_job(namespace, name), new))
+        let jobs = names
+            .iter()
+            .filter_map(|name| Some((app_of_job(namespace, name), self.job(namespace, name)?)));
+        let (jobs, of) = (Vec::from_iter(jobs), |job: &Value| {
+            child::application(job, None, common)
         });
-        let new = Vec::from_iter(new);
         if !quotas.apply_to(namespace) {
-            let written = join_all(new.into_iter().map(|(_, new)| write(new))).await;
+            let written = join_all(jobs.iter().map(|(_, job)| write(of(job)))).await;
             return Ok(written.into_iter().collect::<Result<(), _>>()?);
         }
-        for (app, new) in new {
-            match quotas.refusal(&app, &new) {
-                None => write(new).await?,
-                Some(_) if quotas.refusal_by_itself(namespace, &new).is_some() => {}
+        for (app, job) in jobs {
+            let fits = |job: &Value| quotas.refusal(&app, &of(job)).is_none();
+            let could_fit = |job: &Value| quotas.refusal_of_job(namespace, job).is_none();
+            let least = narrowed(&job, width::least(&job, of(&job).manifests(), could_fit));
+            if fits(&least) {
+                write(of(&width::widest(&job, width::of(&least), fits))).await?;
+            } else if could_fit(&least) {
                 // Smaller Jobs would otherwise overtake it without end.
-                Some(_) => break,
+                break;
             }
         }
         Ok(())
@@ -348,8 +372,19 @@ impl Dispatcher {
             .job(namespace, name)
             .zip(old)
             .context("the Job has changed")?;
-        let new = child::application(&job, Some(&old), common);
-        if new != old && job.view().uid() == Child::of(&old).job {
+        let (quotas, app, before) = (
+            &self.store.quotas,
+            app_of_job(namespace, name),
+            Child::of(&old),
+        );
+        let of = |job: &Value| child::application(job, Some(&old), common);
+        let new = match quotas.apply_to(namespace) && takes_turns(&job, old.manifests()) {
+            true => of(&width::widest(&job, before.width.max(1), |job| {
+                quotas.refusal(&app, &of(job)).is_none()
+            })),
+            false => of(&job),
+        };
+        if new != old && job.view().uid() == before.job {
             write_application(&self.store, new, Some(&old), None).await?;
         }
         Ok(())

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 
 use krake_consensus::Entry;
+use krake_model::GroupId;
+use krake_model::jobs::JobKind;
 use krake_model::keys::{PLACED, SITE};
 use krake_model::plain::app_of;
 use krake_node_catalog::catalog::Catalog;
@@ -14,8 +16,33 @@ use krake_plain::batch::Placed;
 use krake_traffic::gateway_name;
 use memchr::{memchr, memmem};
 
-/// The name of the kind in keys.
-pub const PLURAL: &str = "jobs";
+/// The name of Kubernetes' own kind in keys.
+pub const PLURAL: &str = JobKind::Job.plural();
+
+/// The kind of the plain object with this key, if it is one that runs once.
+pub fn kind_of(key: &str) -> Option<JobKind> {
+    let (group, plural) = records::plain_resource(key)?;
+    JobKind::ONCE.into_iter().find(|kind| {
+        let own = kind
+            .api_version()
+            .split_once('/')
+            .map_or("", |(group, _)| group);
+        own == group && kind.plural().split('.').next() == Some(plural)
+    })
+}
+
+/// The label of the Job with this key.
+pub fn label_of(key: &str) -> String {
+    kind_of(key)
+        .unwrap_or(JobKind::Job)
+        .label(key.rsplit('/').next().unwrap_or(key))
+}
+
+/// The key of the Job with this label.
+pub fn key_of(namespace: &str, label: &str) -> String {
+    let (kind, name) = JobKind::split(label);
+    records::object_key(kind.plural(), namespace, name)
+}
 
 /// The value of an annotation that only the federation writes.
 fn note<'a>(entry: &'a Entry, key: &str) -> Option<&'a str> {
@@ -26,10 +53,8 @@ fn note<'a>(entry: &'a Entry, key: &str) -> Option<&'a str> {
 
 /// How the plain object with this key is placed, if it is a Job with such a note.
 pub fn placed(key: &str, entry: &Entry) -> Option<Placed> {
-    let is_job = key
-        .strip_prefix(records::OBJECTS)?
-        .starts_with("batch/jobs/");
-    Placed::read(is_job.then(|| note(entry, PLACED))??)
+    kind_of(key)?;
+    Placed::read(note(entry, PLACED)?)
 }
 
 /// Whether it is a Job that is no part of its namespace's Application.
@@ -42,10 +67,20 @@ pub fn site(entry: &Entry) -> Option<&str> {
     note(entry, SITE)
 }
 
-/// The Jobs of a namespace, with their keys.
+/// The plain objects of all kinds that run once, in the order of their keys. An empty `namespace`
+/// stands for all in the shard.
+pub fn entries_in(catalog: &Catalog, shard: GroupId, namespace: &str) -> Vec<(String, Entry)> {
+    let mut prefixes = JobKind::ONCE.map(|kind| records::object_key(kind.plural(), namespace, ""));
+    prefixes.sort();
+    prefixes
+        .iter()
+        .flat_map(|prefix| catalog.list(shard, prefix))
+        .collect()
+}
+
+/// The same for one namespace.
 pub fn entries(catalog: &Catalog, namespace: &str) -> Vec<(String, Entry)> {
-    let prefix = records::object_key(PLURAL, namespace, "");
-    catalog.list(catalog.group_of(&app_of(namespace)), &prefix)
+    entries_in(catalog, catalog.group_of(&app_of(namespace)), namespace)
 }
 
 /// Whether this site should keep the pods of a Job that has ended here.
@@ -54,9 +89,11 @@ pub fn is_kept_here(federation: &Federation, (namespace, name): (&str, &str), ui
     let group = catalog.group_of(&app_of(namespace));
     let is_it = |entry: Entry| {
         memmem::find(&entry.value, uid.as_bytes()).is_some()
+            // Older nodes would never remove one of another kind.
+            && (JobKind::split(name).0 == JobKind::Job || note(&entry, PLACED).is_some())
             && site(&entry).is_none_or(|site| site == &*federation.site)
     };
-    let found = catalog.get(group, &records::object_key(PLURAL, namespace, name));
+    let found = catalog.get(group, &key_of(namespace, name));
     // A replica that has never heard of its leader may lack the Job (I11).
     catalog.staleness(group).age.is_none()
         || Feature::Batches.is_allowed(catalog) && found.is_some_and(is_it)

@@ -15,7 +15,15 @@ use super::CatalogStore;
 /// The annotations that are notes.
 const NOTES: [&str; 3] = [ASSIGNED, PLACED, SITE];
 /// The kinds whose objects can have notes.
-const NOTED: [&str; 3] = ["jobs", "persistentvolumeclaims", "services"];
+const NOTED: [&str; 7] = [
+    "jobs",
+    "jobsets",
+    "persistentvolumeclaims",
+    "pods",
+    "pytorchjobs",
+    "rayjobs",
+    "services",
+];
 
 /// Removes the notes from an object that a client gets.
 pub fn hide(plural: &str, object: &mut Value) {

@@ -170,8 +170,10 @@ impl Adoptions {
                 jobs::is_apart(key, entry) && !krake_workload::shipped::has_ended(&job())
             });
         plan.obstacles.extend(open.map(|(key, _)| {
-            let name = records::object_names(&key).1;
-            format!("Job {name} is placed by itself, and has not ended: wait for such Jobs, or delete them")
+            let name = krake_model::jobs::title_of(&jobs::label_of(&key)).replace('/', " ");
+            format!(
+                "{name} is placed by itself, and has not ended: wait for such Jobs, or delete them"
+            )
         }));
         if plan.obstacles.is_empty() {
             plan.obstacles = strays(namespace, &freeze, backend).await?;

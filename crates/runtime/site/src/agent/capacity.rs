@@ -22,8 +22,10 @@ use krake_node_catalog::level::Feature;
 use krake_node_catalog::records::ReportedState;
 use krake_node_federation::rpc::{Reply, Reserve};
 use krake_placement::trade::Terms;
-use krake_workload::jobs::{JobKind, runs_once};
-use krake_workload::needs::{Needs, needs_of};
+use krake_workload::jobs::JobKind;
+use krake_workload::jobs::lingers;
+use krake_workload::needs::needs_of;
+use krake_workload::title;
 use krake_workload::variant::without_ended;
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -33,7 +35,8 @@ use tracing::{debug, warn};
 
 use self::exchange::Asking;
 use self::probe::until_inventory_is_due;
-pub(super) use self::queue::QueueState;
+pub(super) use self::queue::{Answer, QueueState};
+use super::CopyKey;
 use super::SiteBackend;
 use super::assignments::Assignments;
 use super::context::{Context, part, workload_of};
@@ -73,6 +76,8 @@ part! {
         state {
             apart: Mutex<apart::Apart>,
             local_owner: queue::LocalOwner,
+/// The Jobs of each copy that this process has seen.
+turns: Mutex<BTreeMap<CopyKey, queue::Tied>>,
             shed: Mutex<shedding::Shed>,
             /// Counts changes of capacity, health or API kinds.
             changed: watch::Sender<u64>,
@@ -140,14 +145,22 @@ impl Capacity {
             .collect()
     }
 
-    /// The manifests of an application without the Jobs and Pods that have ended here.
+    /// The manifests of an application without the Jobs that have ended here, or wait for their turn.
     pub(super) fn open_manifests(&self, assignment: &Assignment) -> Vec<Value> {
         let key = (assignment.uid, assignment.backend.clone());
         let ended = self.outbox.last(&key, |report| {
             let failed = report.unready.iter().filter_map(|one| one.digest.clone());
             BTreeSet::from_iter(failed.chain(report.completed.iter().cloned()))
         });
-        without_ended(&assignment.manifests, &ended.unwrap_or_default())
+        let mut ended = ended.unwrap_or_default();
+        for job in assignment.manifests.iter().filter(|one| lingers(one)) {
+            ended.remove(&krake_workload::variant::source_digest(job));
+        }
+        let open = without_ended(&assignment.manifests, &ended);
+        match self.turns.lock().get(&key) {
+            Some(tied) => tied.turns.taking(assignment, open),
+            None => open,
+        }
     }
 
     /// The same without the Jobs of a ready copy, such as its hooks.
@@ -157,10 +170,13 @@ impl Capacity {
         // A copy is ready while a Job waits or runs that may wait.
         let mut open = self.outbox.reported_jobs(&key);
         open.retain(|job| job.state != JobState::Ended);
-        let mut manifests = self.open_manifests(assignment);
+        let (mut manifests, widths) = (self.open_manifests(assignment), self.widths(&key));
         manifests.retain(|manifest| {
             let is_open = |job: &JobStatus| manifest.view().name() == job.name;
-            !has_ended || !JobKind::Job.is(manifest) || open.iter().any(is_open)
+            !has_ended
+                || !JobKind::Job.is(manifest)
+                || open.iter().any(is_open)
+                || widths.contains_key(&title(manifest))
         });
         manifests
     }
@@ -281,45 +297,6 @@ impl Capacity {
         })
     }
 
-    /// What a workload takes of the operator's limit. The cluster does not know that limit, and
-    /// starts every pod of a Job for which it has a machine. A Job that [`Self::width`] narrows takes
-    /// all that is left.
-    fn charged(&self, backend: &SiteBackend, workload: &Workload, needs: Resources) -> Resources {
-        if workload.at_once.is_none() || self.limit == UNLIMITED {
-            return needs;
-        }
-        let whole = needs_of(&workload.components).unwrap_or_default();
-        let left = self.left_for(backend, workload.uid);
-        match self.width(&whole, &left) {
-            Some(_) => needs.max(&minimum(&whole.resources, &left)),
-            None => needs.max(&whole.resources),
-        }
-    }
-
-    fn left_for(&self, backend: &SiteBackend, uid: AppUid) -> Resources {
-        let room = self.room(backend, UNLIMITED);
-        backend.reservations.lock().left_of_limit(&room, &[uid])
-    }
-
-    /// The pods that a Job gets which is wider than the operator's limit.
-    fn width(&self, needs: &Needs, left: &Resources) -> Option<u64> {
-        let is_wide = !needs.resources.fits(&self.limit);
-        Some(needs.width_within(left).filter(|_| is_wide)?.max(1))
-    }
-
-    /// The same for an assignment.
-    pub(super) fn width_of(&self, backend: &SiteBackend, assignment: &Assignment) -> Option<u64> {
-        (self.limit != UNLIMITED || self.power.limit().is_some()).then_some(())?;
-        let manifests = self.open_manifests(assignment);
-        let needs = needs_of(&manifests).ok()?;
-        let of_capacity = self.width(&needs, &self.left_for(backend, assignment.uid));
-        // The Jobs of another Application with workloads are part of its rollout.
-        let of_power = (runs_once(&needs) || assignment.app.is_plain())
-            .then(|| self.power.width_of(assignment.uid, &manifests))
-            .flatten();
-        of_capacity.into_iter().chain(of_power).min()
-    }
-
     /// Checks that a backend would take this generation of an application, if it had room.
     async fn admit(
         &self,
@@ -342,7 +319,7 @@ impl Capacity {
 
     async fn try_reserve(
         &self,
-        mut request: Reserve,
+        request: Reserve,
         terms: Terms,
         is_kept: bool,
     ) -> Result<Reply, BackendError> {
@@ -366,7 +343,7 @@ impl Capacity {
         let components: Vec<Value> = serde_json::from_slice(&request.manifests)
             .map_err(|_| refused("the manifests cannot be read".to_owned()))?;
         let workload = Arc::new(self.candidate(app, request.uid, components, request.needs)?);
-        request.needs = self.charged(backend, &workload, request.needs);
+
         self.admit(backend, &workload, terms, request.generation)
             .await?;
         let silent = |reason| refused(format!("its cluster does not answer: {reason}"));
@@ -378,7 +355,7 @@ impl Capacity {
         backend.reservations.lock().expire(now());
         let promised = backend.reservations.lock().workloads_beside(request.uid);
         let asked = asked();
-        let objection = || self.power_objection(backend, &workload, request.needs)(&[]);
+        let objection = || self.power_objection(&workload, request.needs)(&[]);
         let power = (
             (!asked.is_known).then(objection).flatten(),
             terms.is_for_demand && self.power.is_demand_met(),
@@ -463,10 +440,7 @@ impl Capacity {
             return Ok(());
         };
         let needs = |assignment: &Assignment| {
-            let mut needs = needs_of(&self.open_manifests(assignment)).unwrap_or_default();
-            if self.width(&needs, &self.limit).is_some() {
-                needs.take_turns(|_| false);
-            }
+            let needs = needs_of(&self.open_manifests(assignment)).unwrap_or_default();
             needs.with_pods(
                 u64::from(observed.wanted).saturating_sub(observed.completed.len() as u64),
             )
@@ -553,13 +527,7 @@ impl Capacity {
                 self.power.measure(&backend).await;
             }
             if self.limit != UNLIMITED {
-                let shares = self.own_shares(&backend.name);
-                // A Job that is wider than the limit gets what the others have freed.
-                let wide = shares.iter().filter(|(_, share)| !share.fits(&self.limit));
-                let wide =
-                    Vec::from_iter(wide.filter_map(|(uid, _)| self.context.ledger.app_of(uid)));
-                *backend.own.lock() = shares;
-                self.context.queue.extend(wide);
+                *backend.own.lock() = self.own_shares(&backend.name);
             }
             let healthy = read.is_ok();
             {

@@ -40,8 +40,6 @@ use super::outbox::Outbox;
 use super::storage::Storage;
 use crate::ledger::Offer;
 
-/// How often the ticket of a resumed Job is renewed.
-const RENEWAL_PAUSE: Duration = Duration::from_secs(5);
 /// The shortest pause after an error that is not temporary.
 const FAILED_PAUSE: Duration = Duration::from_secs(5);
 /// The pause between two reconciliations of an application that is being released or sealed.
@@ -409,9 +407,10 @@ impl Copies {
             .ok()
             .and_then(|(_, observed)| observed.as_ref());
         let obeyed = self.context.ledger.get(&uid);
+        if answer.is_ok() {
+            self.capacity.note_copy(backend, &run.assignment, observed);
+        }
         self.jobs.note_rollout(obeyed.as_ref(), &run);
-        let width = self.capacity.width_of(backend, &run.assignment);
-        backend.machine(uid, |machine| machine.resize(width));
         let machine = backend.machine(uid, |machine| *machine);
         let state = machine.classify(&mut run, obeyed.as_ref(), &answer);
         if state == State::Stranded {
@@ -423,13 +422,6 @@ impl Copies {
             .await;
         }
         let assignment = &run.assignment;
-        if let Some(observed) = observed
-            && let Some(why) = self.capacity.hold_resumed(backend, assignment).await
-        {
-            let report = self.context.reports(assignment).held(observed, why);
-            self.outbox.note(report);
-            return Some(RENEWAL_PAUSE);
-        }
         if let Some(Err(why)) =
             observed.map(|observed| self.capacity.may_grow(backend, assignment, observed))
         {
@@ -520,7 +512,7 @@ impl Copies {
                     is_copied: run.is_copied,
                     is_sealed: self.context.federation.seals.get(&app.namespace).is_some(),
                     earlier_uses: self.context.earlier_uses(app, &assignment.manifests),
-                    jobs: (self.jobs).orders(run, self.capacity.width_of(backend, assignment)),
+                    jobs: self.jobs.orders(run),
                     ..workload_of(assignment)
                 })
                 .await
@@ -542,6 +534,8 @@ impl Copies {
             let Ok(Some(observed)) = backend.driver.observe_one(uid).await else {
                 return Some(PAUSE_MIN);
             };
+            self.capacity
+                .note_copy(backend, assignment, Some(&observed));
             let report = self.context.reports(assignment).observed(&observed);
             return self.report(backend, run, Some(&observed), report).await;
         };

@@ -1,30 +1,36 @@
-//! Starts the Jobs that wait at this site, when their hour has come and the power limit allows it.
+//! Starts the Jobs that wait at this site, when their hour and their turn have come.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use krake_agent::jobs::{Limits, Planner};
+use krake_agent::jobs::{Way, Wish};
 use krake_agent::machine::PAUSE_MIN;
 use krake_agent::orders::Run;
-use krake_agent::power::jobs::Rollouts;
 use krake_driver::{JobOrder, Observed, TimedJob};
 use krake_model::AppUid;
+use krake_model::Timestamp;
 use krake_model::application::Assignment;
 use krake_model::continuity::UnreadyState;
 use krake_model::decision::Target;
 use krake_model::jobs::{JobState, JobStatus};
 use krake_node_catalog::clock::now;
+use krake_node_catalog::level;
 use krake_node_catalog::level::Feature;
 use krake_node_catalog::records::CopyReport;
+use krake_node_objects::quota::Quotas;
 use krake_owner::world::World as _;
 use krake_placement::decide::SiteState;
-use krake_workload::jobs::{JobKind, JobView, has_end, is_batch};
-use krake_workload::title;
+use krake_spec::constraint;
+use krake_workload::jobs::JobKind;
+use krake_workload::jobs::JobSettings;
 use parking_lot::Mutex;
 use serde_json::Value;
 use tracing::{info, warn};
 
+use super::capacity::{Answer, Capacity};
 use super::context::{Context, part};
 use super::outbox::Outbox;
 use super::power::Power;
@@ -55,51 +61,41 @@ pub(crate) fn account_named(name: &str) -> AppUid {
 part! {
     /// The Jobs at this site that may wait.
     pub struct Jobs {
-        uses { context: Context, outbox: Outbox, power: Power }
+        uses { context: Context, outbox: Outbox, power: Power, capacity: Capacity }
         state {
             /// Those of each copy that run now.
             running: Mutex<BTreeMap<CopyKey, Vec<TimedJob>>>,
-            rollouts: Mutex<BTreeMap<CopyKey, Rollouts>>,
+            quotas: OnceLock<Quotas>,
         }
     }
 }
 
 impl Jobs {
-    /// Whether the Jobs of an application start one by one, as the power limit allows. A Job that is
-    /// placed by itself was admitted.
-    fn is_limited(&self, assignment: &Assignment) -> bool {
-        let catalog = &self.context.federation.catalog;
-        !assignment.app.is_job()
-            && self.power.limit().is_some()
-            && Feature::Batches.is_allowed(catalog)
-    }
-
     /// Notes which new Jobs of an order belong to a rollout. `obeyed` is the assignment before it.
     pub(super) fn note_rollout(&self, obeyed: Option<&Assignment>, run: &Run) {
         let next = &run.assignment;
-        if !self.is_limited(next) || obeyed.is_some_and(|one| one.epoch >= next.epoch) {
-            return;
+        if !next.app.is_job() && obeyed.is_none_or(|one| one.epoch < next.epoch) {
+            let before = obeyed
+                .filter(|one| !one.delete)
+                .map_or(&[][..], |one| &one.manifests);
+            self.capacity.with_turns(next, |turns| {
+                turns.map(|turns| turns.rollouts.note(before, run, now()))
+            });
         }
-        let before = obeyed.filter(|one| !one.delete);
-        let mut all = self.rollouts.lock();
-        let own = all.entry((next.uid, next.backend.clone())).or_default();
-        own.note(before.map_or(&[], |one| &one.manifests), run, now());
     }
 
-    /// The orders for the Jobs of a copy. `width` is what the operator's limits leave to each.
-    pub(super) fn orders(&self, run: &Run, width: Option<u64>) -> BTreeMap<String, JobOrder> {
-        let assignment = &run.assignment;
+    /// The orders for the Jobs of a copy.
+    pub(super) fn orders(&self, run: &Run) -> BTreeMap<String, JobOrder> {
         let has_hours = Feature::WaitingJobs.is_allowed(&self.context.federation.catalog);
-        let (may_limit, is_limited) = (self.power.may_limit(), self.is_limited(assignment));
-        let (all, none) = (self.rollouts.lock(), Rollouts::default());
-        let own = all.get(&(assignment.uid, assignment.backend.clone()));
-        let limits = Limits {
-            has_hours,
-            may_limit,
-            rollouts: is_limited.then(|| own.unwrap_or(&none)),
-            width,
-        };
-        limits.orders(run)
+        let may_limit = self.power.may_limit();
+        self.capacity.with_turns(&run.assignment, |turns| {
+            Limits {
+                has_hours,
+                may_limit,
+                turns: turns.as_deref(),
+            }
+            .orders(run)
+        })
     }
 
     /// Starts the Jobs of a copy that are due, and reports the copy with its Jobs. Returns the pause
@@ -125,97 +121,216 @@ impl Jobs {
         run: &Run,
         observed: &Observed,
     ) -> (Vec<JobStatus>, Option<Duration>) {
-        let (app, uid) = (&run.assignment.app, run.assignment.uid);
-        let key = (uid, backend.name.clone());
-        if observed.jobs.is_empty() {
-            self.running.lock().remove(&key);
-            return (Vec::new(), None);
+        let (assignment, key) = (&run.assignment, (run.assignment.uid, backend.name.clone()));
+        let running = Vec::from_iter(
+            observed
+                .jobs
+                .iter()
+                .filter(|job| job.state == JobState::Started)
+                .cloned(),
+        );
+        match running.is_empty() {
+            true => self.running.lock().remove(&key),
+            false => self.running.lock().insert(key, running),
+        };
+        let (mut due, site) = (Vec::new(), OnceLock::new());
+        let site = || site.get_or_init(|| self.site(backend));
+        let plan = |is_allowed: &mut dyn FnMut(&TimedJob, &Value) -> bool| match observed
+            .jobs
+            .is_empty()
+        {
+            true => Default::default(),
+            false => self.plan_jobs(site(), run, observed, is_allowed),
+        };
+        plan(&mut |job, manifest| {
+            due.push((job.clone(), manifest.clone()));
+            false
+        });
+        let since = self.queues_runs_since();
+        let wishes = self.capacity.with_turns(assignment, |turns| {
+            Some(turns?.wishes(assignment, observed, &due, since))
+        });
+        let mut answers = BTreeMap::new();
+        if let Some(wishes) = &wishes {
+            let refused = wishes
+                .iter()
+                .filter_map(|wish| Some((&*wish.name, self.objection(assignment, wish, site)?)));
+            answers.extend(refused);
+            let asked = Vec::from_iter(
+                wishes
+                    .iter()
+                    .filter(|wish| !answers.contains_key(&*wish.name)),
+            );
+            let given = self.capacity.take_turns(backend, assignment, &asked).await;
+            answers.extend(asked.iter().map(|wish| &*wish.name).zip(given));
         }
-        let is_running = |job: &&TimedJob| job.state == JobState::Started;
-        let running = observed.jobs.iter().filter(is_running).cloned().collect();
-        self.running.lock().insert(key, running);
-        let (due, mut all) = self.plan_jobs(backend, run, observed);
-        let mut pause = None;
-        for job in due {
-            pause = Some(match backend.driver.start_job(uid, &job).await {
-                Ok(()) => {
-                    info!(%app, "{}", job.sentence());
-                    PAUSE_MIN
+        let (starting, mut all) = plan(&mut |job, _| {
+            answers
+                .get(&*job.name)
+                .is_none_or(|it| matches!(it, Answer::Go(_)))
+        });
+        for job in all.iter_mut().filter(|job| job.held) {
+            (job.cause, job.barred) = match answers.get(&*job.name) {
+                Some(Answer::Never(why)) => (Some(why.clone()), true),
+                Some(Answer::Waits(what)) => (Some((*what).to_owned()), false),
+                _ => (None, false),
+            };
+        }
+        let mut pauses = Vec::new();
+        for job in &starting {
+            let pods = answers.get(&*job.name).and_then(Answer::pods);
+            pauses.push(
+                self.start(backend, assignment, (&job.name, pods), Some(job))
+                    .await,
+            );
+            if pauses.last() != Some(&PAUSE_MIN) {
+                all.iter_mut()
+                    .filter(|other| *other == job)
+                    .for_each(|job| job.state = JobState::Waiting);
+            }
+        }
+        for wish in wishes.iter().flatten() {
+            let is_running = wish.has > 0 || wish.is_intruding;
+            pauses.push(match &answers[&*wish.name] {
+                Answer::Go(pods) if is_running => {
+                    self.start(backend, assignment, (&wish.name, Some(*pods)), None)
+                        .await
                 }
-                Err(error) => {
-                    warn!(%app, job = job.name, %error, "a Job that is due could not be started");
-                    all.retain(|other| *other != job);
-                    all.push(JobStatus {
-                        state: JobState::Waiting,
-                        ..job
-                    });
-                    LOOK_INTERVAL
-                }
+                Answer::Soon if !wish.is_intruding => PAUSE_MIN,
+                _ if wish.is_intruding => self.stop(backend, assignment, &wish.name).await,
+                _ => LOOK_INTERVAL,
             });
         }
-        let now = now();
-        let waiting = all.iter().filter(|job| job.state == JobState::Waiting);
-        let next = waiting.map(|job| job.start).filter(|start| *start > now);
-        let next = next.map(|start| Duration::from_millis(start.millis_since(now)));
-        let waits = all.iter().any(|job| job.state == JobState::Waiting);
-        let pause = next
-            .chain(pause)
-            .chain(waits.then_some(LOOK_INTERVAL))
-            .min();
-        (all, pause)
+        let (now, waiting) = (
+            now(),
+            all.iter().filter(|job| job.state == JobState::Waiting),
+        );
+        let next = waiting.map(|job| Duration::from_millis(job.start.millis_since(now)));
+        pauses.extend(next.map(|pause| {
+            if pause.is_zero() {
+                LOOK_INTERVAL
+            } else {
+                pause.min(LOOK_INTERVAL)
+            }
+        }));
+        (all, pauses.into_iter().min())
     }
 
-    fn plan_jobs(
+    /// Starts or widens a Job. Returns the pause before the next look.
+    async fn start(
         &self,
         backend: &SiteBackend,
-        run: &Run,
-        observed: &Observed,
-    ) -> (Vec<JobStatus>, Vec<JobStatus>) {
+        assignment: &Assignment,
+        (job, pods): (&str, Option<u64>),
+        plan: Option<&JobStatus>,
+    ) -> Duration {
+        let app = &assignment.app;
+        if let Err(error) = backend
+            .driver
+            .start_job(assignment.uid, job, pods, plan)
+            .await
+        {
+            warn!(%app, job, %error, "a Job that is due could not be started");
+            return LOOK_INTERVAL;
+        }
+        plan.inspect(|plan| info!(%app, "{}", plan.sentence()));
+        PAUSE_MIN
+    }
+
+    /// Stops a run of a CronJob, so that it waits for its turn.
+    async fn stop(&self, backend: &SiteBackend, assignment: &Assignment, job: &str) -> Duration {
+        let app = &assignment.app;
+        if let Err(error) = backend.driver.stop_job(assignment.uid, job).await {
+            warn!(%app, job, %error, "a run that overlaps an earlier one could not be queued");
+            return LOOK_INTERVAL;
+        }
+        info!(%app, job, "queued, because an earlier run of its CronJob has not ended");
+        PAUSE_MIN
+    }
+
+    /// Since when the level lets the site queue runs that overlap. Earlier runs keep their pods.
+    fn queues_runs_since(&self) -> Option<Timestamp> {
+        let (level, entry) = self.context.federation.catalog.read(&level::key())?;
+        Feature::Work
+            .is_allowed_at(level)
+            .then(|| entry.modified.timestamp())
+    }
+
+    /// Why a Job gets no ticket: its own constraints exclude this site, or its quota is used up.
+    fn objection<'a>(
+        &self,
+        assignment: &Assignment,
+        wish: &Wish,
+        site: impl Fn() -> &'a SiteState,
+    ) -> Option<Answer> {
+        let (federation, app) = (&self.context.federation, &assignment.app);
+        if let Way::Beside(cron, others) = &wish.way {
+            let mut stored = federation.application(app, |one| one.application().ok()?.cloned())?;
+            stored["status"]["daemonPods"][cron] = (wish.wants * (others + 1)).into();
+            let quotas = self
+                .quotas
+                .get_or_init(|| Quotas::new(federation.catalog.clone()));
+            return quotas
+                .refusal(app, &stored)
+                .map(|_| Answer::Waits("the quota of its namespace"));
+        }
+        let require = JobSettings::of(&wish.job).require().into_iter();
+        require
+            .filter(|_| wish.has == 0 && !app.is_job())
+            .find_map(|text| {
+                let constraint = constraint::parse(text, &federation.definitions()).ok()?;
+                constraint.check(&site().labels, &site().metrics).err()?;
+                Some(Answer::Never(format!("it requires `{text}`")))
+            })
+    }
+
+    /// A backend as the federation sees it.
+    fn site(&self, backend: &SiteBackend) -> SiteState {
         let federation = &self.context.federation;
-        let moment = federation.moment();
         let target = Target {
             node: federation.own,
             site: federation.site.to_string(),
             backend: backend.name.clone(),
         };
+        let moment = federation.moment();
         let site = moment.sites().iter().find(|site| site.target == target);
-        let definitions = moment.definitions();
-        let open = observed.unready.iter();
-        let open = open.filter(|one| one.state == UnreadyState::Running);
-        let mut open = BTreeSet::from_iter(open.map(|one| one.name.as_str()));
-        // A move waits for a stopped Job that has completions, so that may start again.
-        let waiting = (observed.jobs.iter()).filter(|job| job.state == JobState::Waiting);
-        let stopped = waiting.filter(|job| open.remove(&*JobKind::Job.title(&job.name)));
-        let stopped = Vec::from_iter(stopped);
-        let is_deferred = |job: &TimedJob| run.holds_runs && !stopped.contains(&job);
-        let runs = |one: &&Value| !is_batch(one) && !has_end(one) || open.contains(&*title(one));
-        let is_paused = |job: &Value| JobView::of(job).is_some_and(JobView::is_suspended_by_user);
-        let running = run.assignment.manifests.iter().filter(runs);
-        let running = running.filter(|one| !is_paused(one));
-        let mut budget = self.power.budget(run.assignment.uid, running);
-        let (due, mut all) = Planner {
+        site.cloned()
+            .unwrap_or_else(|| SiteState::unreported(target))
+    }
+
+    fn plan_jobs(
+        &self,
+        site: &SiteState,
+        run: &Run,
+        observed: &Observed,
+        is_allowed: &mut dyn FnMut(&TimedJob, &Value) -> bool,
+    ) -> (Vec<JobStatus>, Vec<JobStatus>) {
+        let definitions = &self.context.federation.definitions();
+        let is_deferred = |job: &TimedJob| {
+            // A move waits for a stopped Job that has completions, so that may start again.
+            let mut open = observed.unready.iter();
+            let is_awaited = open.any(|one| {
+                one.state == UnreadyState::Running && one.name == JobKind::Job.title(&job.name)
+            });
+            // The next copy gets the Job too.
+            let is_passed_on =
+                run.is_outgoing && JobKind::CronJob.name_in(&job.component).is_none();
+            (run.holds_runs || is_passed_on) && !is_awaited
+        };
+        let planner = Planner {
             assignment: &run.assignment,
             orders: &run.jobs,
-            site: &site
-                .cloned()
-                .unwrap_or_else(|| SiteState::unreported(target)),
+            site,
             weights: run
                 .weights
                 .as_ref()
                 .unwrap_or(&definitions.defaults.weights),
             definitions,
             now: now(),
-        }
-        .plan_all(&observed.jobs, is_deferred, |job, manifest| {
-            budget
-                .as_mut()
-                .is_none_or(|budget| budget.allows(job, manifest, !is_deferred(job)))
-        });
-        if !Feature::Batches.is_allowed(&federation.catalog) {
-            // Owners of a lower level would drop the field.
-            all.iter_mut().for_each(|job| job.held = false);
-        }
-        (due, all)
+        };
+        planner.plan_all(&observed.jobs, is_deferred, |job, manifest| {
+            is_deferred(job) || is_allowed(job, manifest)
+        })
     }
 
     /// The Job of an application with this name, if it may have waited, and runs now.
@@ -235,6 +350,6 @@ impl Jobs {
     /// Forgets the Jobs of a copy that is gone.
     pub(super) fn forget_jobs(&self, key: &CopyKey) {
         self.running.lock().remove(key);
-        self.rollouts.lock().remove(key);
+        self.capacity.forget_copy(key);
     }
 }

@@ -10,16 +10,15 @@ use krake_agent::power::{Draw, Schedule, objection};
 use krake_driver::{BackendError, PodTime, Workload};
 use krake_model::assignment::ReportedState;
 use krake_model::metric::{POWER_LIMIT, POWER_USED, POWER_WANTED};
-use krake_model::plain::APP;
 use krake_model::{AppUid, Resources, Timestamp};
 use krake_node_catalog::clock::now;
 use krake_savings::{Size, Watts};
-use krake_workload::jobs::{is_batch, known_duration, runs_once};
+use krake_workload::jobs::{known_duration, runs_once};
 use krake_workload::needs::needs_of;
 use parking_lot::Mutex;
 use serde_json::Value;
 
-pub(super) use self::jobs::JobDraw;
+pub(super) use self::jobs::{JobDraw, id_of};
 use super::SiteBackend;
 use super::context::{Context, part};
 use super::outbox::Outbox;
@@ -27,10 +26,7 @@ use super::outbox::Outbox;
 /// For how many milliseconds the site remembers what an application drew when it had to leave.
 const REMEMBERED_MS: i64 = 24 * 3_600_000;
 
-/// For how many milliseconds the pods that a Job was granted count, even if they do not exist.
-const GRANTED_MS: i64 = 15_000;
-
-/// The watts of an application's manifests, those of its pods, and when they were measured.
+/// The watts of one pod by the manifests, those that it drew, and when they were measured.
 type Excess = (f64, f64, Timestamp);
 
 /// What the site's operator has set.
@@ -59,21 +55,23 @@ part! {
             drawn: Mutex<BTreeMap<String, Draws>>,
             /// The part of that which the Jobs of Applications draw.
             jobs: Mutex<BTreeMap<AppUid, JobDraw>>,
-            /// The Jobs that were started and have no pod yet.
-            starts: Mutex<BTreeMap<AppUid, jobs::Start>>,
             /// The applications that were asked to leave. One whose pods draw more than its
             /// manifests say would otherwise return, and be asked again.
             excesses: Mutex<BTreeMap<AppUid, Excess>>,
-            /// The Jobs that run fewer pods because of the limit, with their last grant of watts.
-            narrowed: Mutex<BTreeMap<AppUid, (f64, Timestamp)>>,
-            /// Held while a Job gets its width or its start, so that two Jobs do not get the same watts.
-            granting: Mutex<()>,
-        }
+            }
     }
 }
 
 fn end_of(start: Timestamp, duration: Option<Duration>) -> Option<Timestamp> {
     duration.map(|duration| start.plus_millis(duration.as_millis() as i64))
+}
+
+fn pods_in(manifests: &[Value]) -> f64 {
+    needs_of(manifests)
+        .unwrap_or_default()
+        .resources
+        .pods
+        .max(1) as f64
 }
 
 fn total(draws: &Draws) -> f64 {
@@ -94,11 +92,9 @@ impl Levers {
         self.watts.watts(&size)
     }
 
-    fn without_jobs(&self, manifests: &[Value]) -> f64 {
-        let others = manifests.iter().filter(|one| !is_batch(one));
-        others
-            .map(|one| self.watts_of(std::slice::from_ref(one), None))
-            .sum()
+    /// The mean watts of the pods of manifests.
+    fn of_each_pod(&self, manifests: &[Value]) -> f64 {
+        self.watts_of(manifests, None) / pods_in(manifests)
     }
 
     fn draw_of(&self, workload: &Workload, needs: &Resources) -> Draw {
@@ -219,28 +215,15 @@ impl Power {
         all
     }
 
-    /// The same with the promises and the grants. A promise and its pods count once.
+    /// The same with the promises. A promise and its pods count once.
     fn draws(&self) -> Draws {
-        let (levers, mut all) = (self.levers.lock().clone(), self.drawn_soon());
+        let (levers, mut all) = (self.levers.lock().clone(), self.drawn());
         for backend in &self.context.backends {
             let promised = backend.reservations.lock().promised();
             for (workload, needs) in promised {
-                let mut promised = levers.draw_of(&workload, &needs);
-                let is_here = || self.context.ledger.app_of(&workload.uid).is_some();
-                if workload.app.name == APP && levers.limit.is_some() && is_here() {
-                    // Its Jobs count from their starts.
-                    promised.watts = promised
-                        .watts
-                        .min(levers.without_jobs(&workload.components));
-                }
+                let promised = levers.draw_of(&workload, &needs);
                 let known = all.entry(Some(workload.uid)).or_insert(promised);
                 known.watts = known.watts.max(promised.watts);
-            }
-        }
-        for (uid, (watts, at)) in self.narrowed.lock().iter() {
-            if now() < at.plus_millis(GRANTED_MS) {
-                let known = all.entry(Some(*uid)).or_default();
-                known.watts = known.watts.max(*watts);
             }
         }
         all
@@ -268,8 +251,8 @@ impl Power {
             let mut others = self.draws();
             others.remove(&Some(workload.uid));
             let mut new = levers.draw_of(workload, needs);
-            let described = || levers.watts_of(&workload.components, None);
-            new.watts = new.watts.max(self.last_draw(workload.uid, described));
+            let each = self.last_draw(workload.uid, || levers.of_each_pod(&workload.components));
+            new.watts = new.watts.max(each * needs.pods as f64);
             (limit, others, new)
         });
         move |gone| {
@@ -296,7 +279,11 @@ impl Power {
             .lock()
             .watts_of(&workload.components, Some(&needs));
         let mut whole = needs_of(&workload.components).unwrap_or_default();
-        if watts <= limit || !runs_once(&whole) || whole.turns.len() != 1 {
+        if watts <= limit
+            || workload.part_of.is_some()
+            || !runs_once(&whole)
+            || whole.turns.len() != 1
+        {
             return needs;
         }
         whole.take_turns(|_| false);
@@ -307,7 +294,8 @@ impl Power {
     pub(super) fn note_leaver(&self, workload: &Workload, watts: f64) {
         let described = self.levers.lock().watts_of(&workload.components, None);
         if watts > described + 0.5 {
-            self.note_draw(workload.uid, described, watts);
+            let pods = pods_in(&workload.components);
+            self.note_draw(workload.uid, described / pods, watts / pods);
         }
     }
 
@@ -320,21 +308,13 @@ impl Power {
     /// The watts that were noted. Zero if the manifests describe other watts by now.
     fn last_draw(&self, uid: AppUid, described: impl FnOnce() -> f64) -> f64 {
         let excess = self.excesses.lock().get(&uid).copied();
-        let excess = excess.filter(|excess| excess.0 == described());
+        let excess = excess.filter(|excess| (excess.0 - described()).abs() < 1e-6);
         excess.map_or(0.0, |excess| excess.1)
     }
 
     /// Whether the pods of a backend have been read since the start.
     fn is_measured(&self) -> bool {
         !self.drawn.lock().is_empty()
-    }
-
-    /// Lets the narrowed Jobs take what the limit leaves now.
-    pub(super) fn widen(&self) {
-        let (ledger, mut narrowed) = (&self.context.ledger, self.narrowed.lock());
-        narrowed.retain(|uid, _| ledger.app_of(uid).is_some());
-        let apps = Vec::from_iter(narrowed.keys().filter_map(|uid| ledger.app_of(uid)));
-        self.context.queue.extend(apps);
     }
 
     /// The metrics for the site's report. They count no promise, so an owner may ask for a demand

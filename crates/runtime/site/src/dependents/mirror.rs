@@ -11,6 +11,7 @@ use krake_kube_api::{ApiError, Freshness, Kind, MemoryStore, Scope, Store as _};
 use krake_model::AppKey;
 use krake_model::Viewed as _;
 use krake_model::application::CopyRole;
+use krake_model::keys::ENDED_LABEL;
 use krake_model::keys::{APP_LABEL, OBJECT, SITE};
 use krake_model::plain::app_of;
 use krake_node_catalog::{catalog, records};
@@ -408,6 +409,12 @@ impl Mirror {
         if self.of != DependentKind::Pod {
             return named(objects, stored);
         }
+        // A site removes a Pod that it has kept for its log a moment after the Pod's deletion.
+        objects.retain(|(origin, pod)| {
+            let is_stored = |own: &Value| pod.view().annotation(OBJECT) == own.view().try_uid();
+            pod.view().label(ENDED_LABEL).is_none()
+                || stored.get(&origin.name).is_some_and(is_stored)
+        });
         // The Job has started over at another site, and its clients expect one pod for each
         // attempt.
         objects.retain(|(origin, pod)| {

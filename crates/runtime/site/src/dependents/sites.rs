@@ -107,9 +107,11 @@ impl Sites {
     fn having(&self, kind: DependentKind, namespace: Option<&str>) -> BTreeMap<NodeId, String> {
         let (catalog, mut sites) = (&self.federation.catalog, self.running(namespace));
         if kind == DependentKind::Pod {
-            let prefix = records::object_key(jobs::PLURAL, namespace.unwrap_or_default(), "");
             let groups = catalog.shard_groups().into_iter();
-            let all = Vec::from_iter(groups.flat_map(|group| catalog.list(group, &prefix)));
+            let all =
+                Vec::from_iter(groups.flat_map(|group| {
+                    jobs::entries_in(catalog, group, namespace.unwrap_or_default())
+                }));
             let used = BTreeSet::from_iter(all.iter().filter_map(|(_, entry)| jobs::site(entry)));
             let members = catalog
                 .members()

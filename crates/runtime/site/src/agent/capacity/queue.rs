@@ -2,7 +2,7 @@
 
 mod calls;
 mod residents;
-mod resumed;
+mod tied;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,6 +21,8 @@ use tracing::debug;
 
 pub(super) use self::calls::LocalOwner;
 use self::residents::Residents;
+pub(crate) use self::tied::Answer;
+pub(super) use self::tied::Tied;
 use super::Capacity;
 use super::exchange::Asking;
 use crate::agent::SiteBackend;
@@ -118,7 +120,14 @@ impl Capacity {
             .map_err(|_| BackendError::new(Code::Invalid, "the manifests cannot be read"))?;
         let workload =
             Arc::new(self.candidate(ticket.app.clone(), ticket.uid, components, ticket.needs)?);
-        let waiter = Waiter { ticket, workload };
+        self.enqueue(backend, Waiter { ticket, workload }).await
+    }
+
+    async fn enqueue(
+        &self,
+        backend: &SiteBackend,
+        waiter: Waiter,
+    ) -> Result<Standing, BackendError> {
         let known = backend.queue.tickets.lock().prospect_of(&waiter);
         let prospect = match known {
             Some(prospect) => prospect,
@@ -127,7 +136,8 @@ impl Capacity {
                 self.weigh(backend, &waiter, &usage).await?.0
             }
         };
-        if prospect != Prospect::Never {
+        // The backend has a part of an application already.
+        if prospect != Prospect::Never && waiter.workload.part_of.is_none() {
             let Waiter { ticket, workload } = &waiter;
             self.admit(backend, workload, Terms::default(), ticket.generation)
                 .await?;
@@ -141,8 +151,7 @@ impl Capacity {
 
     /// Checks that only capacity could keep a ticket from this site.
     fn check_open(&self, backend: &SiteBackend, ticket: &Ticket) -> Result<(), BackendError> {
-        let is_here = self.context.ledger.runs(&ticket.uid, &backend.name)
-            && !self.is_suspended_at(backend, &ticket.uid);
+        let is_here = self.context.ledger.runs(&ticket.uid, &backend.name);
         let closed = self.closed(&ticket.app, ticket.uid);
         match closed.or(is_here.then_some("it is assigned to this site")) {
             Some(why) => Err(why.to_owned()),
@@ -170,14 +179,16 @@ impl Capacity {
 
     /// Reserves capacity for a ticket if it fits.
     async fn try_ticket(&self, backend: &SiteBackend, waiter: Waiter) -> Result<Fit, BackendError> {
-        self.check_open(backend, &waiter.ticket)?;
+        if waiter.workload.part_of.is_none() {
+            self.check_open(backend, &waiter.ticket)?;
+        }
         let least = self.power.least_of(&waiter.workload, waiter.ticket.needs);
-        let objection = self.power_objection(backend, &waiter.workload, least)(&[]);
+        let objection = self.power_objection(&waiter.workload, least)(&[]);
         if objection.is_some() || !self.fits_now(backend, &waiter).await? {
             return Ok(Fit::Full);
         }
         let Waiter { ticket, workload } = waiter;
-        let needs = self.charged(backend, &workload, ticket.needs);
+        let needs = ticket.needs;
         let room = self.room_for(backend, &workload, needs);
         let deadline = now().plus_millis(CALL_MS);
         let mut promises = backend.reservations.lock();
@@ -265,7 +276,7 @@ impl Capacity {
             return Err(BackendError::new(Code::NoCapacity, why));
         }
         // The holder may lack only watts.
-        let is_exempt = || self.power.limit().is_some() && !self.is_new_work(backend, workload);
+        let is_exempt = || self.power.limit().is_some() && !self.is_new_work(workload);
         if holder.is_none_or(|holder| holder == uid) || is_known() || is_exempt() {
             return Ok(());
         }

@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use krake_agent::machine::Machine;
-use krake_agent::power::jobs::is_stoppable;
+use krake_agent::jobs::is_stoppable;
 use krake_agent::power::{Tenant, Way, shed};
 use krake_agent::queue::Resident;
 use krake_driver::Workload;
@@ -23,7 +22,6 @@ use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
 use super::Capacity;
-use crate::agent::SiteBackend;
 use crate::agent::power::JobDraw;
 
 /// The time between two checks of the limit.
@@ -64,34 +62,29 @@ fn belongs(assign: &Assigned, is_here: impl Fn(&Target) -> bool) -> bool {
 }
 
 fn name_of(app: &AppKey) -> String {
-    app.job().map_or_else(
-        || app.to_string(),
-        |job| format!("the Job {}/{job}", app.namespace),
-    )
+    app.job_subject()
+        .map_or_else(|| app.to_string(), |job| format!("the {job}"))
 }
 
 impl Capacity {
     /// Whether the limit applies to a workload that asks for capacity.
-    pub(super) fn is_new_work(&self, backend: &SiteBackend, workload: &Workload) -> bool {
+    pub(super) fn is_new_work(&self, workload: &Workload) -> bool {
         let federation = &self.context.federation;
         let assigned = federation
             .catalog
             .assignments(&workload.app)
             .unwrap_or_default();
         let is_here = |target: &Target| target.node == federation.own;
-        self.is_suspended_at(backend, &workload.uid)
-            || !(assigned.iter())
-                .any(|(_, one, _)| one.uid == workload.uid && belongs(one, is_here))
+        !(assigned.iter()).any(|(_, one, _)| one.uid == workload.uid && belongs(one, is_here))
     }
 
     /// Says why the limit keeps a workload from this site if some applications were gone.
     pub(super) fn power_objection(
         &self,
-        backend: &SiteBackend,
         workload: &Workload,
         needs: Resources,
     ) -> impl Fn(&[AppUid]) -> Option<String> + Send + use<> {
-        let applies = self.power.limit().is_some() && self.is_new_work(backend, workload);
+        let applies = self.power.limit().is_some() && self.is_new_work(workload);
         let objection = applies.then(|| self.power.objection(workload, &needs));
         move |gone| objection.as_ref()?(gone)
     }
@@ -248,8 +241,6 @@ impl Capacity {
             ),
             Err(error) => warn!(job = job.name, %error, "a preemptible Job could not be stopped"),
         }
-        // Only a Job that waits can get fewer pods.
-        backend.machine(job.uid, Machine::restart);
     }
 
     /// Checks the limit until the process ends.
@@ -259,7 +250,7 @@ impl Capacity {
             let Some(limit) = self.power.limit() else {
                 continue;
             };
-            self.power.widen();
+
             let (calls, stops) = self.calls_for(limit);
             let tasks = &self.context.federation.catalog.tasks;
             for job in stops {

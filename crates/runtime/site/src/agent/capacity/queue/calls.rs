@@ -47,7 +47,7 @@ impl Capacity {
 
     async fn tell(self: Arc<Self>, backend: Arc<SiteBackend>, news: News) {
         match news {
-            News::Granted(app, uid) if self.is_suspended_at(&backend, &uid) => {
+            News::Granted(app, uid) if self.is_tied(&backend, &uid) => {
                 self.context.queue.add(app);
             }
             News::Granted(app, uid) => {

@@ -12,14 +12,17 @@ use krake_driver::{BackendError, Code, Trial, Workload};
 use krake_model::{AppUid, Resources};
 use krake_placement::queue::{Prospect, is_preemptible, priority_of};
 use krake_workload::data::Claims;
+use krake_workload::jobs::JobView;
 use krake_workload::jobs::runs_once;
 use krake_workload::needs::needs_of;
+use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::agent::SiteBackend;
 use crate::agent::capacity::Capacity;
 use crate::agent::capacity::exchange::{NOBODY, computed};
 use crate::agent::context::workload_of;
+use crate::agent::power::id_of;
 
 /// How long the residents are kept after the last ticket.
 const KEPT_FOR: Duration = Duration::from_secs(60);
@@ -42,6 +45,32 @@ impl Residents {
 
 fn is_batch(workload: &Workload) -> bool {
     needs_of(&workload.components).is_ok_and(|needs| runs_once(&needs))
+}
+
+/// Makes the Jobs beside an application's workloads a resident of their own, because they will end.
+fn apart_from_jobs(resident: Arc<Resident>) -> Vec<Arc<Resident>> {
+    let (whole, is_job) = (&resident.workload, |one: &Value| {
+        JobView::job(one).is_some()
+    });
+    if resident.is_batch || !whole.components.iter().any(is_job) {
+        return vec![resident];
+    }
+    let (jobs, others) = whole.components.iter().cloned().partition(is_job);
+    let part = |uid, components, is_batch| {
+        let workload = Workload {
+            part_of: Some(whole.uid),
+            ..Workload::new(uid, whole.app.clone(), components)
+        };
+        Arc::new(Resident {
+            workload: Arc::new(workload),
+            is_batch,
+            ..Resident::clone(&resident)
+        })
+    };
+    vec![
+        part(whole.uid, others, false),
+        part(id_of(whole.uid, ""), jobs, true),
+    ]
 }
 
 impl Capacity {
@@ -73,7 +102,8 @@ impl Capacity {
                 (one.state as u8, one.wanted, one.completed.len(), failed)
             });
             let mut hasher = DefaultHasher::new();
-            (generation, epoch.term, epoch.index, report).hash(&mut hasher);
+            let widths = self.widths(&(uid, backend.name.clone()));
+            (generation, epoch.term, epoch.index, report, widths).hash(&mut hasher);
             let stamp = hasher.finish();
             let known = before.remove(&uid).filter(|known| known.0 == stamp);
             let read = || self.resident(&uid).map(|(share, it)| (stamp, share, it));
@@ -131,11 +161,15 @@ impl Capacity {
         Waiter { ticket, workload }: &Waiter,
         usage: &Usage,
     ) -> Result<(Prospect, Vec<Arc<Workload>>), BackendError> {
-        let needs = self.charged(backend, workload, ticket.needs);
+        let needs = ticket.needs;
         if !needs.fits(&self.limit) {
             return Ok((Prospect::Never, Vec::new()));
         }
-        let residents = self.residents(backend);
+        let residents = Vec::from_iter(
+            self.residents(backend)
+                .into_iter()
+                .flat_map(apart_from_jobs),
+        );
         let (leaving, promised) = backend.with_queue(|queue, promises| {
             (
                 Vec::from_iter(queue.victims().cloned()),
@@ -161,8 +195,7 @@ impl Capacity {
             return Ok((prospect, Vec::new()));
         };
         let is_within = self.limit_without(backend, ticket.uid, needs);
-        let objection =
-            self.power_objection(backend, workload, self.power.least_of(workload, needs));
+        let objection = self.power_objection(workload, self.power.least_of(workload, needs));
         let is_allowed = move |gone: &[AppUid]| is_within(gone) && objection(gone).is_none();
         let [leaving, jobs] =
             [leaving, jobs].map(|all| Vec::from_iter(all.iter().map(|it| it.uid)));

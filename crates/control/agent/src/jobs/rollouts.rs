@@ -1,46 +1,35 @@
-//! Which Jobs obey a power limit although their application is assigned already.
+//! Which plain Jobs belong to a rollout, and so go before a site's queue.
 
 use std::collections::BTreeSet;
 
-use krake_model::application::Assignment;
 use krake_model::jobs::JobState;
-use krake_model::plain::APP;
 use krake_model::{Timestamp, Viewed as _};
-use krake_workload::jobs::{JobKind, JobSettings, JobView, runs_once};
-use krake_workload::needs::needs_of;
+use krake_workload::jobs::{JobKind, JobSettings, JobView};
 use krake_workload::shipped::origin;
 use serde_json::Value;
 
 use crate::orders::Run;
 
 /// The most Jobs of one rollout, such as migrations. More are a sweep.
-const OF_ROLLOUT_MAX: usize = 4;
+pub(super) const OF_ROLLOUT_MAX: usize = 4;
 /// For how many milliseconds Jobs may follow their rollout. The choice for a Job can take 10 s.
 const FOLLOWS_WITHIN_MS: i64 = 15_000;
 const RELEASE: &str = "meta.helm.sh/release-name";
 
-/// Whether this is a Job that the site may suspend. Helm waits for a hook, and Kueue suspends its
-/// Jobs itself.
-fn is_suspendable(manifest: &Value) -> bool {
-    JobView::job(manifest).is_some_and(|job| !job.settings().is_hook() && !job.is_queued())
-}
-
-fn is_hook(manifest: &Value) -> bool {
-    JobSettings::of(manifest).is_hook()
-}
-
-fn has_duration(manifest: &Value) -> bool {
+pub(super) fn has_duration(manifest: &Value) -> bool {
     JobSettings::of(manifest).duration() != Ok(None)
 }
 
 /// Whether this is a CronJob whose runs must not run into a lower limit.
 pub(crate) fn has_timed_runs(manifest: &Value) -> bool {
-    JobKind::CronJob.is(manifest) && has_duration(manifest) && !is_hook(manifest)
+    JobKind::CronJob.is(manifest) && has_duration(manifest) && !JobSettings::of(manifest).is_hook()
 }
 
-/// The UID of such a Job, if it is a plain one.
+/// The UID of a plain Job that is no hook.
 fn suspendable(manifest: &Value) -> Option<&str> {
-    Some(origin(manifest).filter(|_| is_suspendable(manifest))?.0)
+    let job =
+        JobView::job(manifest).filter(|job| job.is_suspendable() && !job.settings().is_hook());
+    Some(job.and(origin(manifest))?.0)
 }
 
 /// Whether the site may stop this Job.
@@ -48,7 +37,7 @@ pub fn is_stoppable(manifest: &Value) -> bool {
     JobSettings::of(manifest).is_preemptible() && suspendable(manifest).is_some()
 }
 
-/// The Jobs of a copy that its rollouts may need, so that the limit does not hold them back.
+/// The Jobs of a copy that its rollouts may need, so that the queue does not hold them back.
 #[derive(Debug, Default)]
 pub struct Rollouts {
     /// Their UIDs.
@@ -57,17 +46,12 @@ pub struct Rollouts {
     open: (Timestamp, usize),
     /// Whether a move with data has kept new Jobs from the last assignment.
     was_moving: bool,
-    /// The generation with which the copy came to the site, if this process has seen that.
-    first: i64,
 }
 
 impl Rollouts {
     /// Notes the new Jobs that follow a changed pod template, belong to the Helm release of a
     /// workload, or were submitted during a move with data. `before` is empty for a new copy.
     pub fn note(&mut self, before: &[Value], run: &Run, now: Timestamp) {
-        if before.is_empty() {
-            self.first = run.assignment.generation;
-        }
         let after = &run.assignment.manifests;
         let workloads = Vec::from_iter(after.iter().filter(|one| one["apiVersion"] == "apps/v1"));
         let is_changed = |new: &&Value| {
@@ -109,18 +93,9 @@ impl Rollouts {
         }
     }
 
-    /// The Jobs that must wait until the limit allows their start.
-    pub(crate) fn held<'a>(&self, assignment: &'a Assignment) -> Vec<&'a Value> {
-        let all = &assignment.manifests;
-        if assignment.app.name == APP {
-            let waits = |job: &&Value| suspendable(job).is_some_and(|uid| !self.jobs.contains(uid));
-            return all.iter().filter(waits).collect();
-        }
-        // The first version was admitted. With workloads or hooks, a later one is a rollout.
-        let is_new_work = assignment.generation > self.first.max(1)
-            && needs_of(all).is_ok_and(|needs| runs_once(&needs))
-            && !all.iter().any(is_hook);
-        Vec::from_iter(all.iter().filter(|job| is_new_work && is_suspendable(job)))
+    /// Whether a manifest is one of these Jobs.
+    pub(super) fn has(&self, manifest: &Value) -> bool {
+        origin(manifest).is_some_and(|(uid, _)| self.jobs.contains(uid))
     }
 }
 

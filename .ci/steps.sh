@@ -70,7 +70,7 @@ lint_scripts() {
   ruff check --no-cache --isolated --select E,F --line-length 100 "${python[@]}"
   mypy --cache-dir "$cache/mypy-cache" --disallow-untyped-defs --ignore-missing-imports \
     --disable-error-code import-untyped "${python[@]}"
-  # The conformance tests are left out, because their module would compile most of Kubernetes.
+  # The modules of the conformance tests and the operators would compile most of Kubernetes.
   for module in testnet/vsphere tests/system/{data/storage,https/programs} \
     crates/api/kube-api/generate; do
     CGO_ENABLED=0 go -C "$module" vet -trimpath .

@@ -27,6 +27,47 @@ pub fn job(namespace: &str, name: &str, cpu_millis: u64, time: Duration) -> Valu
         "metadata": {"namespace": namespace, "name": name}, "spec": {"template": pod}})
 }
 
+/// A plain Pod that runs once, for `time`.
+pub fn pod(namespace: &str, name: &str, cpu_millis: u64, time: Duration) -> Value {
+    let mut pod = job(namespace, name, cpu_millis, time)["spec"]["template"].take();
+    (pod["apiVersion"], pod["kind"]) = ("v1".into(), "Pod".into());
+    (pod["metadata"]["namespace"], pod["metadata"]["name"]) = (namespace.into(), name.into());
+    pod
+}
+
+/// The same Job with so many pods at once, which each complete once.
+pub fn widened(mut job: Value, pods: usize) -> Value {
+    (job["spec"]["parallelism"], job["spec"]["completions"]) = (pods.into(), pods.into());
+    job
+}
+
+/// The same Job with its namespace.
+pub fn tied(mut job: Value) -> Value {
+    job["metadata"]["annotations"][krake_model::keys::WITH_NAMESPACE] = "true".into();
+    job
+}
+
+/// A headless Service and a Job with so many pods, which call each other through it.
+pub fn gang(job: Value, pods: usize) -> [Value; 2] {
+    let mut job = widened(job, pods);
+    let name = job["metadata"]["name"].clone();
+    job["spec"]["completionMode"] = "Indexed".into();
+    job["spec"]["template"]["spec"]["subdomain"] = name.clone();
+    let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": job["metadata"],
+        "spec": {"clusterIP": "None", "selector": {"job-name": name}}});
+    [service, job]
+}
+
+/// The most runs that were open at once.
+pub fn most_at_once(runs: &[Run]) -> usize {
+    let beside = |run: &Run| {
+        let is_open =
+            |other: &&Run| other.start <= run.start && other.end.is_none_or(|end| end > run.start);
+        runs.iter().filter(is_open).count()
+    };
+    runs.iter().map(beside).max().unwrap_or(0)
+}
+
 /// The time for which a pod has had a Kubernetes node.
 #[derive(Clone, Debug)]
 pub struct Run {

@@ -155,7 +155,12 @@ fn way_out(parts: &ApiParts, application: &Value, job: &Value, site: &str) -> St
         other.target.site != site
             && !(other.is_silent() || other.cordoned)
             && needs.kinds.iter().all(|kind| other.kinds.contains(kind))
-            && needs.largest.fits(&other.total)
+            && needs.largest.fits(
+                other
+                    .room
+                    .as_ref()
+                    .map_or(&other.total, |room| &room.largest),
+            )
             && needs.others.iter().all(has)
             && require.iter().all(holds)
     };
@@ -165,7 +170,7 @@ fn way_out(parts: &ApiParts, application: &Value, job: &Value, site: &str) -> St
         .find(fits)
         .map(|other| &other.target.site)
     else {
-        return "No other allowed site has what it needs".to_owned();
+        return "No other allowed site has what it needs now".to_owned();
     };
     let (action, what) = match krake_workload::needs::has_data(application) {
         true => (Action::CopyData(other), "its namespace with its data"),

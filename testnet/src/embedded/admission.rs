@@ -165,10 +165,6 @@ impl Checks {
         old: Option<&Value>,
         object: &mut Value,
     ) -> Result<(), ApiError> {
-        if kind.kind == "CronJob" {
-            let message = "the embedded cluster does not run CronJobs; use --kube real";
-            return Err(ApiError::new(501, "NotImplemented", message));
-        }
         krake_kube_kinds::admit(kind, old, object)?;
         krake_kube_kinds::fill_cluster_defaults(&kind.kind, object);
         // A journal may have an object with an invalid time, and that object must stay writable.

@@ -6,7 +6,7 @@
 //! (`simulate`). A journal keeps the objects across restarts; all pods then start again, as after a
 //! power failure.
 //!
-//! Unsupported requests (exec, binding, eviction, `CronJob`) get an error (405, 415 or 501)
+//! Unsupported requests (exec, binding, eviction) get an error (405, 415 or 501)
 //! with an explanation, and never a success. For pods with an unknown priority class, controllers
 //! report the error of the real API server. There is one token, which has all rights. The Secrets
 //! of service accounts get it, too.

@@ -96,6 +96,16 @@ impl World<'_> {
         for namespace in NAMESPACES {
             succeeded(&self.upgrade(namespace));
         }
+        // A holder saves its index shortly after a write, and the restore kills all holders.
+        let upgraded = std::time::SystemTime::now();
+        succeeded(&self.user.ctl("-n vault set --weight carbon=1"));
+        let index = net
+            .site(FIRST)
+            .data_dir
+            .join("seals/vault/apps/objects.json");
+        wait_for("the holder has saved its index", SOON, || {
+            (index.metadata().ok()?.modified().ok()? > upgraded).then_some(())
+        });
         restore(net, &backup);
         refused(&self.upgrade(SEALED), &["krakectl seal vault --accept"]);
         let listed = succeeded(&self.user.ctl("seal vault --accept --dry-run"));

@@ -10,9 +10,9 @@ use krake_tests::{Site, Testnet, refused, succeeded, wait_for};
 use krake_workload::list;
 use serde_json::{Value, json};
 
-const SOON: Duration = Duration::from_secs(120);
-const SHORT: Duration = Duration::from_secs(2);
-const LONG: Duration = Duration::from_secs(3600);
+pub(crate) const SOON: Duration = Duration::from_secs(120);
+pub(crate) const SHORT: Duration = Duration::from_secs(2);
+pub(crate) const LONG: Duration = Duration::from_secs(3600);
 
 fn core(kind: &str, name: &str, value: &str) -> Value {
     json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": name}, "data": {"key": value}})
@@ -31,16 +31,16 @@ fn apply_inputs(node: &Site) {
     succeeded(&node.apply(&core("Secret", "key", "YQ==")));
 }
 
-fn at(site: &Site, plural: &str, name: &str) -> Option<Value> {
+pub(crate) fn at(site: &Site, plural: &str, name: &str) -> Option<Value> {
     site.cluster_get(&[plural, name, "-n", "krake-default"])
 }
 
-fn items(site: &Site, plural: &str) -> Vec<Value> {
+pub(crate) fn items(site: &Site, plural: &str) -> Vec<Value> {
     let listed = wait_for("a list", SOON, || site.get(&[plural]));
     list(&listed, "items").to_vec()
 }
 
-fn until(what: &str, holds: impl Fn() -> bool) {
+pub(crate) fn until(what: &str, holds: impl Fn() -> bool) {
     wait_for(what, SOON, || holds().then_some(()));
 }
 
@@ -54,10 +54,14 @@ fn have_succeeded(node: &Site, count: usize) {
     });
 }
 
-/// Waits until `why` says a text, wherever its lines end.
-fn explains(net: &Testnet, job: &str, text: &str) {
-    until(&format!("`why job {job}` says {text:?}"), || {
-        let said = ctl(net, &format!("why job {job}")).stdout;
+pub(crate) fn explains(net: &Testnet, job: &str, text: &str) {
+    prints(net, &format!("why job {job}"), text);
+}
+
+/// Waits until a command of krakectl prints a text, wherever its lines end.
+pub(crate) fn prints(net: &Testnet, line: &str, text: &str) {
+    until(&format!("`{line}` says {text:?}"), || {
+        let said = ctl(net, line).stdout;
         Vec::from_iter(String::from_utf8_lossy(&said).split_whitespace())
             .join(" ")
             .contains(text)
@@ -261,7 +265,7 @@ fn a_job_that_stays_and_fits_no_site_holds_back_neither_other_jobs_nor_a_failove
         });
     };
     serves_at("stockholm");
-    explains(&net, "huge", "-l job-name=huge");
+    explains(&net, "huge", "No other allowed site has what it needs");
     succeeded(&ctl(&net, "logs job/a"));
     refused(&ctl(&net, "logs job/none"), &["not found"]);
     // A namespace with volumes fails over only if its user has said so.
@@ -277,8 +281,6 @@ fn a_job_that_stays_and_fits_no_site_holds_back_neither_other_jobs_nor_a_failove
     });
     net.run(&["chaos", "kill", "stockholm"]);
     serves_at("paris");
-    until("the Job follows", || {
-        at(net.site("paris"), "jobs", "huge").is_some()
-    });
+    explains(&net, "huge", "paris");
     assert_eq!(runs.all().len(), 2);
 }

@@ -54,3 +54,4 @@ mod stakes;
 mod turns;
 mod volumes;
 mod watch;
+mod work;

@@ -173,7 +173,7 @@ fn a_resumed_job_waits_behind_a_namespace_with_a_smaller_share() {
     let waits = || {
         wait_for("the Job says that it waits", SOON, || {
             let why = succeeded(&ctl(net, "why job paused"));
-            why.contains("waits in the site's queue").then_some(())
+            why.contains("its turn in the queue").then_some(())
         });
     };
     waits();

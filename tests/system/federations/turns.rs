@@ -3,9 +3,8 @@
 
 use std::time::Duration;
 
-use krake_model::keys::WITH_NAMESPACE;
 use krake_tests::apps::{app, ctl, ctl_with, node, says, until};
-use krake_tests::jobs::{Run, Runs, job};
+use krake_tests::jobs::{Runs, job, most_at_once, tied, widened};
 use krake_tests::{Testnet, succeeded, wait_for};
 use serde_json::{Value, json};
 
@@ -13,9 +12,7 @@ const SOON: Duration = Duration::from_secs(120);
 
 /// A Job with so many parallel pods of 4 cores.
 fn wide(namespace: &str, name: &str, pods: usize) -> Value {
-    let mut job = job(namespace, name, 4000, Duration::from_secs(1));
-    (job["spec"]["parallelism"], job["spec"]["completions"]) = (pods.into(), pods.into());
-    job
+    widened(job(namespace, name, 4000, Duration::from_secs(1)), pods)
 }
 
 fn application(name: &str, jobs: &[Value]) -> Value {
@@ -40,9 +37,8 @@ fn jobs_that_exceed_every_site_run_in_turn() {
     succeeded(&node(net).apply(&application("several", &several)));
     runs.until(14 + 60, SOON, |run| run.has_succeeded);
 
-    for mut job in [wide("lab", "wide", 40)].into_iter().chain(jobs("lab")) {
-        job["metadata"]["annotations"][WITH_NAMESPACE] = "true".into();
-        succeeded(&node(net).apply(&job));
+    for job in [wide("lab", "wide", 40)].into_iter().chain(jobs("lab")) {
+        succeeded(&node(net).apply(&tied(job)));
     }
     runs.until(14 + 60 + 60, SOON, |run| run.has_succeeded);
     assert_eq!(runs.all().len(), 14 + 60 + 60);
@@ -55,11 +51,7 @@ fn a_job_that_is_wider_than_the_limit_of_its_site_runs_within_it() {
     succeeded(&node(net).apply(&application("wide", &[wide("default", "wide", 5)])));
     succeeded(&node(net).apply(&wide("lab", "plain", 5)));
     let all = runs.until(10, SOON, |run| run.has_succeeded);
-    let beside = |run: &Run| {
-        let runs = |other: &&Run| other.start <= run.start && other.end > Some(run.start);
-        all.iter().filter(runs).count()
-    };
-    assert_eq!(all.iter().map(beside).max(), Some(2), "{all:?}");
+    assert_eq!(most_at_once(&all), 2, "{all:?}");
 
     let forever = |name| job("lab", name, 4000, Duration::from_secs(3600));
     let mut long = forever("long");

@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::scene::{Scene, has, items};
 use crate::shell::Shell;
 use crate::steps::SITES;
-use crate::team::{HOLDERS, Job, Release, SEED, Team};
+use crate::team::{HOLDERS, Job, QUOTA, Release, SEED, Team};
 
 /// What the rules remember of a team.
 #[derive(Default)]
@@ -40,6 +40,7 @@ pub(crate) fn check(team: &mut Team, scene: &Scene<'_>, shell: &Shell) -> Result
     };
     jobs_run_once(team, release, scene);
     volumes_are_seeded_once(team, scene);
+    quota_holds(team, scene);
     batches_end(team, release, scene)?;
     data_is_the_newest(team, scene)?;
     health_is_true(team, release, scene)?;
@@ -230,6 +231,34 @@ fn volumes_are_seeded_once(team: &mut Team, scene: &Scene<'_>) {
     }
 }
 
+fn has_ended(work: &Value) -> bool {
+    let is = |phase| work["status"]["phase"] == phase;
+    has(work, "Complete", "True") || has(work, "Failed", "True") || is("Succeeded") || is("Failed")
+}
+
+/// The Jobs and Pods that may have pods at a site leave enough of the quota for a run of the CronJob.
+fn quota_holds(team: &Team, scene: &Scene<'_>) {
+    for (site, _) in SITES.into_iter().filter(|_| team.has_quota) {
+        let all = [scene.real(team, "jobs"), scene.real(team, "once")].concat();
+        let open = all
+            .iter()
+            .filter(|(at, one)| *at == site && !has_ended(one) && one["spec"]["suspend"] != true);
+        let cores = open.map(|(_, one)| {
+            let pod = one["spec"].get("template").unwrap_or(one);
+            let each = pod["spec"]["containers"][0]["resources"]["requests"]["cpu"]
+                .as_str()
+                .unwrap();
+            each.parse::<u64>().unwrap() * one["spec"]["parallelism"].as_u64().unwrap_or(1)
+        });
+        let cores: u64 = cores.sum();
+        assert!(
+            cores + 4 <= QUOTA,
+            "{} takes {cores} cores at {site}",
+            team.namespace
+        );
+    }
+}
+
 /// No Job of a batch starves while all sites are open to it.
 fn batches_end(team: &Team, release: &Release, scene: &Scene<'_>) -> Result<()> {
     let is_open = team
@@ -238,7 +267,11 @@ fn batches_end(team: &Team, release: &Release, scene: &Scene<'_>) -> Result<()> 
         .or(scene.sites.dead)
         .or(scene.sites.drained)
         .is_none();
-    for (name, _) in release.jobs.iter().filter(|(_, job)| *job == Job::Swept) {
+    for (name, _) in release
+        .jobs
+        .iter()
+        .filter(|(_, job)| matches!(job, Job::Swept | Job::Tied | Job::Pod))
+    {
         ensure!(
             !is_open || team.memory.ended.contains_key(name),
             "{name} has not ended"
@@ -253,11 +286,9 @@ fn jobs_run_once(team: &mut Team, release: &Release, scene: &Scene<'_>) {
         let is_it = |one: &Value| {
             one["metadata"]["name"] == *name && one["metadata"]["namespace"] == namespace
         };
-        let mut real = scene.real(team, "jobs");
+        let mut real = scene.real(team, if *job == Job::Pod { "once" } else { "jobs" });
         real.retain(|(_, one)| is_it(one));
-        if items(&scene.jobs)
-            .any(|one| is_it(one) && (has(one, "Complete", "True") || has(one, "Failed", "True")))
-        {
+        if items(&scene.jobs).any(|one| is_it(one) && has_ended(one)) {
             assert!(*job != Job::Long, "{namespace}: {name} is shown as ended");
             team.memory
                 .ended

@@ -25,7 +25,7 @@ pub(crate) fn has(object: &Value, kind: &str, status: &str) -> bool {
 pub(crate) struct Scene<'a> {
     pub(crate) net: &'a Testnet,
     pub(crate) sites: &'a Sites,
-    /// Krake's claims: Applications, Jobs, and the findings of `doctor`.
+    /// Krake's claims: Applications, Jobs with Pods that run once, and the findings of `doctor`.
     pub(crate) apps: Value,
     pub(crate) jobs: Value,
     pub(crate) findings: Value,
@@ -37,19 +37,22 @@ impl<'a> Scene<'a> {
         let claimed = |plural| Some(node(net).get(&[plural, "-A"])?["items"].take());
         let mut doctor: Value =
             serde_json::from_slice(&shell.ask("krakectl doctor -o json").stdout).ok()?;
-        let (apps, jobs, mut clusters) =
+        let (apps, mut jobs, mut clusters) =
             (claimed("applications")?, claimed("jobs")?, BTreeMap::new());
+        let pods = node(net).get(&["pods", "-A", "-l", "once"])?;
+        jobs.as_array_mut()?.extend(items(&pods["items"]).cloned());
         for (site, _) in SITES
             .into_iter()
             .filter(|(site, _)| sites.dead != Some(site))
         {
-            for query in [
-                &["pods", "-A", "-l", "app"][..],
-                &["jobs", "-A"],
-                &["persistentvolumeclaims", "-A"],
+            for (name, query) in [
+                ("pods", &["pods", "-A", "-l", "app"][..]),
+                ("once", &["pods", "-A", "-l", "once"]),
+                ("jobs", &["jobs", "-A"]),
+                ("persistentvolumeclaims", &["persistentvolumeclaims", "-A"]),
             ] {
                 clusters.insert(
-                    (query[0], site),
+                    (name, site),
                     net.site(site).cluster_get(query)?["items"].take(),
                 );
             }

@@ -10,7 +10,7 @@ use crate::Dice;
 use crate::rules::check_advice;
 use crate::scene::items;
 use crate::shell::Shell;
-use crate::team::{HOLDERS, Job, Release, Team};
+use crate::team::{HOLDERS, Job, QUOTA, Release, Team};
 
 /// The sites with their countries. Users ask the first one, so it is never killed.
 pub(crate) const SITES: [(&str, &str); 3] =
@@ -31,7 +31,14 @@ enum Step {
 }
 
 /// The Jobs that follow a plain one in its file.
-const BATCH: usize = 6;
+const BATCH: [Job; 6] = [
+    Job::Swept,
+    Job::Pod,
+    Job::Tied,
+    Job::Swept,
+    Job::Pod,
+    Job::Tied,
+];
 
 /// The steps of a team that has installed its release, with their weights.
 const STEPS: [(Step, u32); 13] = [
@@ -125,6 +132,11 @@ impl Team {
             "krakectl",
             &format!("config kubeconfig >{namespace}.yaml"),
         );
+        if self.has_quota {
+            let quota = json!({"apiVersion": "v1", "kind": "ResourceQuota",
+                "metadata": {"namespace": namespace, "name": "cpu"}, "spec": {"hard": {"requests.cpu": QUOTA.to_string()}}});
+            shell.must(&format!("krakectl apply -f - <<<'{quota}'"));
+        }
     }
 
     /// Installs or upgrades.
@@ -188,6 +200,7 @@ impl Team {
     fn uninstall(&mut self, shell: &Shell) {
         if self.uses_helm {
             self.must(shell, "kubectl", "delete jobs --all");
+            self.must(shell, "kubectl", "delete pods -l once");
             self.must(shell, "helm", "uninstall web --wait");
         } else {
             self.must(shell, "krakectl", "delete app web --keep-volumes --wait");
@@ -266,10 +279,13 @@ impl Team {
                 let known = release.jobs.len();
                 release.jobs.push((name.clone(), job));
                 if self.uses_helm {
-                    let batch = (0..BATCH).filter(|_| matches!(job, Job::Short | Job::Large));
+                    let batch = BATCH
+                        .into_iter()
+                        .enumerate()
+                        .filter(|_| matches!(job, Job::Short | Job::Large));
                     release
                         .jobs
-                        .extend(batch.map(|number| (format!("{name}-{number}"), Job::Swept)));
+                        .extend(batch.map(|(number, job)| (format!("{name}-{number}"), job)));
                     let new = release.jobs[known..]
                         .iter()
                         .map(|(name, job)| job.manifest(name));

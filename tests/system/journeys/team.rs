@@ -26,7 +26,14 @@ pub(crate) enum Job {
     Huge,
     /// It is short, and one of several in a file.
     Swept,
+    /// The same, but it stays with its namespace.
+    Tied,
+    /// The same as a Pod.
+    Pod,
 }
+
+/// The cores in a team's quota. One run of its CronJob counts for four of them.
+pub(crate) const QUOTA: u64 = 36;
 
 /// The part that a rollback takes back.
 #[derive(Clone, Debug, Default)]
@@ -45,6 +52,7 @@ pub(crate) struct Team {
     pub(crate) has_volume: bool,
     pub(crate) has_standby: bool,
     pub(crate) has_custom: bool,
+    pub(crate) has_quota: bool,
     pub(crate) is_sealed: bool,
     pub(crate) is_exposed: bool,
     pub(crate) sites: usize,
@@ -63,7 +71,7 @@ impl Job {
         let (pods, cpu) = match self {
             Self::Large => (7, "8"),
             Self::Huge => (13, "8"),
-            Self::Swept => (1, "4"),
+            Self::Swept | Self::Tied | Self::Pod => (1, "4"),
             _ => (1, "0"),
         };
         let mut marks =
@@ -73,9 +81,16 @@ impl Job {
         }
         let container =
             json!({"name": "c", "image": "sum", "resources": {"requests": {"cpu": cpu}}});
-        json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": name, "annotations": {"krake.dev/run-once": "true"}},
+        let pod = json!({"restartPolicy": "Never", "containers": [container]});
+        let job = json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": name, "annotations": {"krake.dev/run-once": "true"}},
             "spec": {"backoffLimit": 0, "parallelism": pods, "completions": pods, "template": {
-                "metadata": {"annotations": marks}, "spec": {"restartPolicy": "Never", "containers": [container]}}}})
+                "metadata": {"annotations": marks}, "spec": pod}}});
+        match self {
+            Self::Pod => json!({"apiVersion": "v1", "kind": "Pod", "spec": pod,
+                "metadata": {"name": name, "labels": {"once": "true"}, "annotations": marks}}),
+            Self::Tied => krake_tests::jobs::tied(job),
+            _ => job,
+        }
     }
 }
 
@@ -95,6 +110,7 @@ impl Team {
             namespace: format!("team-{number}"),
             sites: 1 + usize::from(several),
             has_standby: standby && has_volume && !several,
+            has_quota: uses_helm && !several && number.is_multiple_of(2),
             has_custom: custom && !(is_sealed && uses_helm),
             uses_helm,
             has_volume,
@@ -166,6 +182,13 @@ impl Team {
             let mut seed = Job::Short.manifest(SEED);
             seed["metadata"]["annotations"] = json!({});
             all.push(seed);
+        }
+        if self.has_quota {
+            let run = json!({"spec": Job::Swept.manifest("")["spec"]});
+            all.push(
+                json!({"apiVersion": "batch/v1", "kind": "CronJob", "metadata": {"name": "backup"},
+                "spec": {"schedule": "@every 10s", "jobTemplate": run}}),
+            );
         }
         all.extend(
             self.has_custom

@@ -337,11 +337,6 @@ fn what_is_not_offered_is_said_and_never_a_success() {
             .contains("This pod is simulated")
     );
     cluster.refused("exec deploy/web -- true", "no subresource exec");
-    let template = deployment("x:1", &json!({}))["spec"]["template"].take();
-    let cron = json!({"apiVersion": "batch/v1", "kind": "CronJob", "metadata": {"name": "c"},
-        "spec": {"schedule": "@daily", "jobTemplate": {"spec": {"template": template}}}});
-    let cron = cluster.file("cron", &[cron]);
-    cluster.refused(&format!("apply -f {cron}"), "does not run CronJobs");
     let typo = deployment("x:1", &json!({}))
         .to_string()
         .replace("replicas", "replica");

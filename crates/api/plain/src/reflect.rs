@@ -58,8 +58,8 @@ pub struct Namespace<'a> {
     pub notes_sites: bool,
     /// The digests of the Jobs and Pods whose end the owner has recorded.
     pub ended: &'a [String],
-    /// Whether every allowed site has turned the Application down for good.
-    pub is_barred: bool,
+    /// The sites in the owner's decision about these manifests.
+    pub candidates: &'a [Candidate],
     /// The digests of the Jobs that have failed.
     pub failed: &'a [String],
 }

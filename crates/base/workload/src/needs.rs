@@ -109,21 +109,6 @@ impl Needs {
         self.turns.push(largest);
     }
 
-    /// How many pods of its only Job fit into `left` beside the other workloads. `None` unless it
-    /// has exactly one Job whose pods can run in turn.
-    pub fn width_within(&self, left: &Resources) -> Option<u64> {
-        let [Turn { all, one }] = self.turns[..] else {
-            return None;
-        };
-        let left = left.saturating_sub(&self.resources.saturating_sub(&all));
-        let counts = [
-            left.cpu_millis.checked_div(one.cpu_millis),
-            left.memory_bytes.checked_div(one.memory_bytes),
-            Some(left.pods),
-        ];
-        Some(counts.into_iter().flatten().fold(all.pods, u64::min))
-    }
-
     fn add_pods(
         &mut self,
         manifest: &Value,

@@ -441,11 +441,11 @@ pub enum DryRun {
 /// Arguments of `why`.
 #[derive(Debug, Args)]
 pub struct WhyArgs {
-    /// The application or Helm release, as NAME or NAMESPACE/NAME, or the word `job` [default: the
+    /// The application or Helm release, as NAME or NAMESPACE/NAME, or a kind such as `job` [default: the
     /// namespace's plain objects]
     #[arg(value_name = "[NS/]APP", default_value = krake_model::plain::APP, hide_default_value = true)]
     pub app: String,
-    /// After `job`: the name of a plain Job
+    /// After `job`, `pod`, `jobset`, `rayjob` or `pytorchjob`: the name of that plain object
     #[arg(value_name = "JOB")]
     pub job: Option<String>,
     /// Also show the numbers of all sites, the copies and earlier decisions

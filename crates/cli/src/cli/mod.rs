@@ -146,8 +146,11 @@ async fn run(cli: &Cli, ui: Ui) -> Outcome<u8> {
         _ => "",
     };
     let (namespace, _) = wait::split_name(app);
-    let may_be_job = matches!(cli.command, Command::Why(_) | Command::Logs(_));
-    let namespace = namespace.filter(|word| !(may_be_job && decision::names_jobs(word)));
+    let namespace = namespace.filter(|word| match cli.command {
+        Command::Why(_) => krake_model::jobs::JobKind::of_word(word).is_none(),
+        Command::Logs(_) => !decision::names_jobs(word),
+        _ => true,
+    });
     global.namespace = namespace.map(str::to_owned).or(global.namespace);
     let session = Session::new(&global, ui).await?;
     let work = async {

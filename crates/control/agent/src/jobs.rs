@@ -145,8 +145,8 @@ impl Planner<'_> {
         });
         let (mut due, mut all) = (Vec::new(), Vec::new());
         for (job, manifest) in jobs {
-            let is_suspended =
-                (manifest.and_then(|manifest| JobView::of(manifest)?.suspension())).is_some();
+            let view = manifest.and_then(|manifest| JobView::of(manifest));
+            let is_suspended = view.is_some_and(JobView::is_suspended_by_user);
             match job.state {
                 JobState::Waiting if job.is_paused || is_suspended => {}
                 JobState::Waiting => {

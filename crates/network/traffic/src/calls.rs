@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use krake_model::AppKey;
 use krake_model::keys::OFFER_TO;
+use krake_model::plain::JOB_PREFIX;
 use krake_workload::calls::{Call, PREFIX, calls};
 use krake_workload::services::Service;
 use serde_json::Value;
@@ -104,7 +105,9 @@ impl Directory {
                 let first = offers(apps)
                     .into_values()
                     .filter_map(|all| all.into_iter().next());
+                // The Service of a Job that is placed by itself is only for that Job's pods.
                 let open = first
+                    .filter(|one| !one.name.starts_with(JOB_PREFIX))
                     .filter(|one| namespace == caller || one.service.offer_to.contains(caller));
                 callable.extend(open.map(|offer| (namespace, offer)));
             }

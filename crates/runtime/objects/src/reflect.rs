@@ -303,10 +303,7 @@ impl Reflector {
         let key = records::placement_key(app);
         let placement = self.catalog.read(&key.view::<Placement>());
         let decision = placement.and_then(|(placement, _)| placement.status.decision);
-        let failed = decision.filter(|decision| {
-            decision.outcome == Outcome::Unplaceable
-                && metadata.generation == Some(decision.generation)
-        });
+        let decision = decision.filter(|one| metadata.generation == Some(one.generation));
         let refused = objects
             .iter()
             .filter(|one| group_of(one).is_some() && is_refused(one));
@@ -316,15 +313,18 @@ impl Reflector {
             let mut sent = manifests.iter().filter_map(origin);
             app.is_job() && sent.any(|(uid, _)| job.view().uid() == uid)
         });
-        let failed = failed.filter(|_| job.is_some() || !app.is_job());
-        let reason = failed.as_ref().map(|one| one.reason.clone());
+        let decision = decision.filter(|_| job.is_some() || !app.is_job());
+        let failed = decision
+            .as_ref()
+            .filter(|one| one.outcome == Outcome::Unplaceable);
+        let reason = failed.map(|one| one.reason.clone());
         let namespace = Namespace {
             notes_sites: Feature::Batches.is_allowed(&self.catalog),
             ended: &status.completed_jobs,
             failed: &status.failed_jobs,
-            is_barred: status.no_site_admits,
+            candidates: decision.as_ref().map_or(&[], |one| &one.candidates),
             serving: &custom::serving(&self.catalog, &Vec::from_iter(refused.map(kind_of))),
-            unsuitable: &failed.map(|one| one.candidates).unwrap_or_default(),
+            unsuitable: failed.map_or(&[], |one| &one.candidates),
             objects,
             manifests,
             exposed: krake_workload::list(&spec, "expose"),

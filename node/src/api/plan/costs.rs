@@ -1,12 +1,16 @@
 //! What a planned spec costs: the data that stays behind, and the Jobs that start over.
 
+use itertools::Itertools as _;
 use krake_model::ApplicationSpec;
 use krake_model::Viewed as _;
+use krake_model::continuity::UnreadyState;
 use krake_model::decision::{DecisionRecord, Target, Trigger};
+use krake_model::jobs::title_of;
 use krake_model::plain::{APP, JOB_PREFIX};
 use krake_model::stakes::{Costs, DisplacedJob};
 use krake_node_catalog::records;
 use krake_node_objects::admission::transfers::of_move;
+use krake_owner::StoredApp;
 use krake_owner::stakes::of_change;
 use krake_owner::what_if::{Fate, Supposed};
 use krake_plain::batch::child::Inheritance;
@@ -38,10 +42,34 @@ pub(super) fn of(
             .chain(of_change(app, &moment, decisions, retired))
             .collect(),
         jobs: match app.app.name == APP {
-            true => displaced_jobs(parts, question),
+            true => [tied_jobs(app, decisions), displaced_jobs(parts, question)].concat(),
             false => Vec::new(),
         },
     }
+}
+
+/// The running Jobs that leave with their namespace. A move with data waits for their end instead.
+fn tied_jobs(app: &StoredApp, decisions: &[DecisionRecord]) -> Vec<DisplacedJob> {
+    let moves = decisions
+        .iter()
+        .filter_map(|one| one.previous.as_ref().zip(one.chosen.as_ref()));
+    let (Some((from, to)), false) = (
+        moves.exactly_one().ok().filter(|(from, to)| from != to),
+        app.needs.has_data,
+    ) else {
+        return Vec::new();
+    };
+    let running = app.outline.jobs.iter().filter(|job| {
+        let mut unready = app.status.unready.iter();
+        unready.any(|one| one.state == UnreadyState::Running && one.name == title_of(&job.name))
+    });
+    let displaced = running.map(|job| DisplacedJob {
+        name: job.name.clone(),
+        from: from.site.clone(),
+        to: Some(to.site.clone()),
+        fails: job.starts_once,
+    });
+    displaced.collect()
 }
 
 /// Decides about each Job that is placed by itself, with the policy that it would inherit.

@@ -5,6 +5,7 @@
 //! object is already in the right state.
 
 pub(crate) mod claims;
+pub(crate) mod cron;
 pub(crate) mod deployments;
 pub(crate) mod jobs;
 pub(crate) mod network;
@@ -125,6 +126,7 @@ pub(crate) fn step(
         ("apps", "replicasets") => sets::replica_set(view, key, object, clock),
         ("apps", "statefulsets") => sets::stateful_set(view, key, object),
         ("apps", "daemonsets") => sets::daemon_set(view, key, object),
+        ("batch", "cronjobs") => cron::step(view, key, object, clock),
         ("batch", "jobs") => jobs::step(view, key, object, clock),
         ("", "services") => match crate::load_balancer::status(object) {
             Some(status) => with_status(key, object, status),

@@ -8,11 +8,11 @@ use clap::ValueEnum;
 use futures::StreamExt as _;
 use itertools::Itertools as _;
 use krake_model::GroupId;
-use krake_model::keys::PREEMPTIBLE;
+use krake_model::keys::{PREEMPTIBLE, REQUIRE};
 use krake_model::plain::app_of;
 use krake_model::resources::parse_quantity_millis;
 use krake_tests::Testnet;
-use krake_tests::jobs::{Run, Runs, job, template};
+use krake_tests::jobs::{Run, Runs, gang, job, pod, template, tied};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -56,6 +56,14 @@ pub struct JobOptions {
 enum Row {
     /// The makespan of 200 Jobs.
     Sweep,
+    /// The makespan of 200 Pods.
+    Pods,
+    /// The makespan of 100 Jobs whose pods call each other.
+    Gangs,
+    /// The site of such a Job is killed.
+    Regroup,
+    /// A team with plain Jobs beside one whose Jobs stay with their namespace.
+    Tied,
     /// 2,000 Jobs, while the leader of their shard is killed.
     Leader,
     /// The time from the end of a pod to the next start.
@@ -161,9 +169,15 @@ impl Lab {
 
     /// Writes Jobs with eight clients. Returns when it began.
     async fn submit(&self, jobs: &[Value]) -> Instant {
-        let (start, kind) = (Instant::now(), resource("batch", "v1", "Job", "jobs"));
-        let writes =
-            futures::stream::iter(jobs).for_each_concurrent(8, |job| apply(&self.node, &kind, job));
+        let start = Instant::now();
+        let writes = futures::stream::iter(jobs).for_each_concurrent(8, async |job| {
+            let kind = match job["kind"].as_str() {
+                Some("Pod") => resource("", "v1", "Pod", "pods"),
+                Some("Service") => resource("", "v1", "Service", "services"),
+                _ => resource("batch", "v1", "Job", "jobs"),
+            };
+            apply(&self.node, &kind, job).await;
+        });
         writes.await;
         start
     }
@@ -188,17 +202,84 @@ impl Lab {
         100.0 * in_use(runs, span, |_| 1.0) / self.slots() as f64
     }
 
-    async fn sweep(&self) {
-        let (start, bound) = (
-            self.submit(&sweep("lab", 200, self.time)).await,
-            self.bound(200),
-        );
+    async fn sweep(&self, kind: &str, make: fn(&str, &str, u64, Duration) -> Value) {
+        let all = (0..200).map(|at| make("lab", &format!("j{at:04}"), CPU_MILLIS, self.time));
+        let (start, bound) = (self.submit(&Vec::from_iter(all)).await, self.bound(200));
         let (runs, again) = self.finish(200, bound);
         let took = seconds(start, runs.iter().filter_map(|run| run.end).max().unwrap());
         println!(
-            "| 200 Jobs: makespan, s; over the lower bound (goal: 1.15); sites; Jobs that started twice | {took:.1}; {:.2}; {}; {again} |",
+            "| 200 {kind}: makespan, s; over the lower bound (goal: 1.15); sites; those that started twice | {took:.1}; {:.2}; {}; {again} |",
             took / bound.as_secs_f64(),
             runs.iter().map(|run| &run.site).unique().count(),
+        );
+    }
+
+    async fn gangs(&self) {
+        let sizes = (0..100).map(|at| 2 + at * 7 % 11);
+        let one = |(at, pods)| {
+            gang(
+                job("lab", &format!("g{at:03}"), CPU_MILLIS, self.time),
+                pods,
+            )
+        };
+        let (all, pods) = (
+            Vec::from_iter(sizes.clone().enumerate().flat_map(one)),
+            sizes.sum(),
+        );
+        let (start, bound) = (self.submit(&all).await, self.bound(pods));
+        let (runs, _) = self.finish(pods, bound);
+        let took = seconds(start, runs.iter().filter_map(|run| run.end).max().unwrap());
+        let starts = runs
+            .iter()
+            .map(|run| (&run.name, run.start))
+            .into_group_map();
+        let is_partial = |all: &&Vec<Instant>| all[all.len() - 1] - all[0] > self.time / 4;
+        println!(
+            "| 100 gangs of 2 to 12 pods: makespan, s; over the lower bound (goal: 1.25); started in part (goal: 0) | {took:.1}; {:.2}; {} |",
+            took / bound.as_secs_f64(),
+            starts.values().filter(is_partial).count(),
+        );
+    }
+
+    async fn regroup(&self) {
+        self.submit(&gang(job("lab", "gang", CPU_MILLIS, FOREVER), 6))
+            .await;
+        let home = &self.runs.until(6, LIMIT, |_| true)[0].site;
+        self.net.sites()[0].watch(
+            &["jobs", "gang", "-n", "lab"],
+            "the gang runs",
+            LIMIT,
+            |job| (job["status"]["ready"] == 6).then_some(()),
+        );
+        let start = Instant::now();
+        self.net.run(&["chaos", "kill", home]);
+        let runs = self.runs.until(6, LIMIT, |run| run.site != *home);
+        let down = seconds(start, runs[5].start);
+        println!(
+            "| a gang's site is killed: s until all its pods run again; over 30 s (goal: 1) | {down:.1}; {:.2} |",
+            down / 30.0
+        );
+    }
+
+    async fn tied(&self) {
+        // Different run times keep the Jobs from ending together.
+        let time = |at: u32| self.time / 2 + self.time * (at * 37 % 100) / 100;
+        let jobs =
+            |team| (0..150).map(move |at| job(team, &format!("j{at:04}"), CPU_MILLIS, time(at)));
+        self.submit(&Vec::from_iter(jobs("tied").map(tied))).await;
+        let home = &self.runs.until(5, LIMIT, |_| true)[0].site;
+        let rivals = jobs("plain").map(|mut job| {
+            job["metadata"]["annotations"][REQUIRE] = format!("site = {home}").into();
+            job
+        });
+        let start = self.submit(&Vec::from_iter(rivals)).await + self.time;
+        let runs = self
+            .runs
+            .until(60, LIMIT + 30 * self.time, |run| run.start > start);
+        let plain = runs.iter().filter(|run| run.namespace == "plain").count();
+        println!(
+            "| a team with plain Jobs beside one with tied Jobs: % of the freed places (goal: 40 to 60) | {:.0} |",
+            100.0 * plain as f64 / runs.len() as f64
         );
     }
 
@@ -508,7 +589,11 @@ pub async fn run(options: &JobOptions) {
     } {
         let lab = Lab::new(options).await;
         match row {
-            Row::Sweep => lab.sweep().await,
+            Row::Sweep => lab.sweep("Jobs", job).await,
+            Row::Pods => lab.sweep("Pods", pod).await,
+            Row::Gangs => lab.gangs().await,
+            Row::Regroup => lab.regroup().await,
+            Row::Tied => lab.tied().await,
             Row::Leader => lab.leader().await,
             Row::Freed => lab.freed().await,
             Row::Teams => lab.teams().await,

@@ -292,7 +292,23 @@ pub fn take_own_services(
     let mut own = Vec::from_iter(objects.iter().filter(is_headless));
     own.retain(|service| !objects.iter().any(|one| selects(service, one)));
     let apart = if own.is_empty() { Vec::new() } else { apart() };
-    own.retain(|service| apart.iter().filter(|job| selects(service, job)).count() == 1);
+    let has_pods = objects
+        .iter()
+        .any(|one| all_pods(one).is_ok_and(|all| !all.is_empty()));
+    // One whose Job is gone, or has not come yet, must not tie the namespace's other Jobs.
+    let is_spare = |service: &Value| {
+        let mut keys = service["spec"]["selector"]
+            .as_object()
+            .into_iter()
+            .flatten();
+        !has_pods && keys.any(|(key, _)| key.ends_with("job-name") || key.ends_with("jobset-name"))
+    };
+    own.retain(
+        |service| match apart.iter().filter(|job| selects(service, job)).count() {
+            0 => is_spare(service),
+            jobs => jobs == 1,
+        },
+    );
     let own = BTreeSet::from_iter(own.into_iter().map(title));
     objects
         .extract_if(.., |one| {

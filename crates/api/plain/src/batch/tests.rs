@@ -363,7 +363,7 @@ fn a_move_of_the_namespace_does_not_start_a_running_job_again() {
 }
 
 #[test]
-fn the_summary_names_the_first_job_that_has_failed_or_that_no_site_can_run() {
+fn the_summary_names_a_job_that_no_site_can_run_before_one_that_has_failed() {
     let barred = Child {
         is_barred: true,
         ..child(2, false)
@@ -384,6 +384,6 @@ fn the_summary_names_the_first_job_that_has_failed_or_that_no_site_can_run() {
     };
     assert_eq!(
         [Progress::Running, Progress::Failed].map(of),
-        ["Running y barred", "Waiting x"]
+        ["Running y barred", "Waiting y barred"]
     );
 }

@@ -23,7 +23,8 @@ fn reflect(objects: &[Value], copies: &[SiteCopy<'_>], now: Timestamp) -> Change
 }
 
 fn object(kind: &str, spec: &Value) -> Value {
-    json!({"apiVersion": "v1", "kind": kind, "spec": spec,
+    let version = if kind == "Job" { "batch/v1" } else { "v1" };
+    json!({"apiVersion": version, "kind": kind, "spec": spec,
         "metadata": {"name": "web", "namespace": "shop", "uid": "u", "generation": 2}})
 }
 
@@ -454,7 +455,6 @@ const INVALID: &str = r#"applying Job/web: Job.batch "web" is invalid: spec.x: w
 
 fn noted_job(note: &str) -> Value {
     let mut job = object("Job", &json!({}));
-    job["apiVersion"] = "batch/v1".into();
     job["metadata"]["annotations"] = json!({krake_model::keys::PLACED: note});
     job
 }
@@ -483,7 +483,7 @@ fn a_job_fails_only_if_each_of_its_sites_calls_it_invalid() {
             objects: &[job],
             copies: &copies,
             notes_sites: true,
-            is_barred: true,
+
             ..Namespace::default()
         };
         let written = super::reflect(namespace, NOW).written;
@@ -495,9 +495,9 @@ fn a_job_fails_only_if_each_of_its_sites_calls_it_invalid() {
         ((Progressing, &webhook), false),
         ((Progressing, "forbidden: exceeded quota: jobs"), false),
     ] {
-        assert_eq!(ends(noted_job("alone"), other), fails, "{other:?}");
+        assert_eq!(ends(noted_job("hook"), other), fails, "{other:?}");
     }
-    let mut preempted = noted_job("alone");
+    let mut preempted = noted_job("hook");
     preempted["status"]["startTime"] = NOW.to_seconds_string().into();
     assert!(!ends(preempted, (Progressing, INVALID)));
 }

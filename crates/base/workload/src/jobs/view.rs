@@ -20,6 +20,9 @@ use crate::hooks::HOOK;
 use crate::pods::Pods;
 use crate::{Unreadable, list};
 
+/// A RayJob whose cluster outlasts its end by more than this counts until it is deleted.
+const SHUTDOWN_SECONDS_MAX: u64 = 600;
+
 /// The label of a Job that Kueue admits at its site.
 pub const QUEUE_NAME: &str = "kueue.x-k8s.io/queue-name";
 
@@ -337,10 +340,27 @@ impl<'a> JobView<'a> {
     /// Whether its pods outlast its end, so that it counts until it is deleted.
     pub fn lingers(self) -> bool {
         let spec = &self.object["spec"];
+        let is_soon = |seconds: &Value| seconds.as_u64() <= Some(SHUTDOWN_SECONDS_MAX);
+        let goes = |(legacy, end): (&str, &str)| {
+            let rules = list(&spec["deletionStrategy"], "deletionRules").iter();
+            let rules = rules.filter(|rule| {
+                rule["condition"]["jobStatus"] == end && is_soon(&rule["condition"]["ttlSeconds"])
+            });
+            let mut rules = rules.chain([&spec["deletionStrategy"][legacy]]);
+            rules.any(|rule| {
+                matches!(
+                    rule["policy"].as_str(),
+                    Some("DeleteCluster" | "DeleteSelf")
+                )
+            })
+        };
         self.kind == JobKind::RayJob
             && spec["rayClusterSpec"].is_object()
-            && spec["shutdownAfterJobFinishes"] != true
-            && spec["deletionStrategy"].is_null()
+            && (spec["shutdownAfterJobFinishes"] != true
+                || !is_soon(&spec["ttlSecondsAfterFinished"]))
+            && ![("onSuccess", "SUCCEEDED"), ("onFailure", "FAILED")]
+                .into_iter()
+                .all(goes)
     }
 
     /// Whether a site holds it by suspending it. It holds all others by not creating them.

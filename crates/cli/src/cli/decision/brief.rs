@@ -63,6 +63,7 @@ fn headline(app: &AppKey, why: &Why) -> String {
         (Some(at), Some((HealthState::Unknown, _))) => format!("was last seen at {at}, and its state is unknown"),
         (None, Some((HealthState::Unknown, _))) => "is in an unknown state".to_owned(),
         _ if why.copies.is_empty() && !why.jobs.is_empty() => "waits for a better hour; no site has reserved capacity yet".to_owned(),
+        (None, Some((_, word @ ("Running" | "Succeeded" | "Failed" | "Suspended")))) if why.decision.is_none() => format!("has only Jobs that are placed by themselves, and is {word}; `krakectl why job NAME -n {}` explains one", app.namespace),
         (None, _) if why.decision.is_none() && app.name == krake_model::plain::APP => "has no placement decision yet; a site is chosen when an object of the namespace has pods".to_owned(),
         (None, _) if why.decision.is_none() => "has no placement decision yet; the owner of its shard makes one within moments".to_owned(),
         (None, Some((HealthState::Down, _))) => "runs nowhere, and is down".to_owned(),

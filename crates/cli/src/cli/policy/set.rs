@@ -187,7 +187,10 @@ pub async fn run(session: &Session, arguments: &SetArgs) -> Outcome {
             .app_view()
             .ready_sites()
             .and_then(|it| it.split_once('/'));
-        if let Some((ready, wanted)) = sites.filter(|(ready, wanted)| ready != wanted) {
+        let active = app.app_view().active().count().to_string();
+        if let Some((ready, wanted)) =
+            sites.filter(|(ready, wanted)| ready != wanted && active != *wanted)
+        {
             let text = format!("the policy is set, but only {ready} of {wanted} sites run it");
             let help = format!(
                 "{} says what the other sites lack",

@@ -15,6 +15,22 @@ use super::summary::summary;
 use crate::cli::exit::Exit;
 use crate::cli::report::{Failure, Report};
 
+/// Whether an application meets its policy at so many sites. The plain objects of a namespace need
+/// not wait for the end of their Jobs.
+fn runs_at(app: &Value, sites: usize) -> bool {
+    let (phase, health) = (text(app, "/status/phase"), &app["status"]["health"]);
+    let ready = text(app, "/status/sites").split('/').next();
+    let is_ready = has_condition(app, Ready.as_str(), "True")
+        && phase == "Running"
+        && ready.and_then(|ready| ready.parse().ok()).unwrap_or(1) >= sites;
+    let works = app.app_view().is_composed()
+        && phase == "Progressing"
+        && has_condition(app, ConditionType::Synced.as_str(), "True")
+        && (&health["state"], &health["phase"]) == (&"healthy".into(), &"Running".into())
+        && app.app_view().copies().count() == sites;
+    (is_ready || works) && !has_condition(app, PolicyMet.as_str(), "False")
+}
+
 /// How close an object is to the goal.
 pub(super) enum Progress {
     Done,
@@ -49,13 +65,7 @@ pub(super) fn judge(target: &Target, goal: &Goal, object: Option<&Value>) -> Pro
         Goal::Ready => is_ready,
         // While the application moves it is ready at its old site, which is not what was applied.
         Goal::Running => is_ready && text(object, "/status/phase") == "Running",
-        Goal::Planned(sites) => {
-            let ready = text(object, "/status/sites").split('/').next();
-            is_ready
-                && text(object, "/status/phase") == "Running"
-                && !has_condition(object, PolicyMet.as_str(), "False")
-                && ready.and_then(|ready| ready.parse().ok()).unwrap_or(1) >= *sites
-        }
+        Goal::Planned(sites) => runs_at(object, *sites),
         Goal::At(site) => {
             let mut copies = object["status"]["copies"].as_array().into_iter().flatten();
             (is_ready || excused(object).is_some() && is_current(object, &Value::Null))

@@ -212,7 +212,10 @@ impl Round<'_> {
             let is_pinned = pin
                 .zip(site)
                 .is_some_and(|(pin, one)| pin.site == one.site.target.site);
-            let is_needed = (slot.has_copy(), site.is_some(), is_pinned, slot.serves());
+            // A copy is not ready while one of its Jobs runs.
+            let works =
+                slot.serves() || !slot.is_lost() && slot.report().is_some_and(|it| it.works);
+            let is_needed = (slot.has_copy(), site.is_some(), is_pinned, works);
             let is_allowed = site.is_some_and(|one| !has_to_leave(slot, one.site));
             (
                 (

@@ -266,12 +266,15 @@ impl Jobs {
         let (federation, app) = (&self.context.federation, &assignment.app);
         if let Way::Beside(cron, others) = &wish.way {
             let mut stored = federation.application(app, |one| one.application().ok()?.cloned())?;
+            // The status may count this run already.
+            stored["status"]["daemonPods"][cron] = 0.into();
+            let alone = stored.clone();
             stored["status"]["daemonPods"][cron] = (wish.wants * (others + 1)).into();
             let quotas = self
                 .quotas
                 .get_or_init(|| Quotas::new(federation.catalog.clone()));
             return quotas
-                .refusal(app, &stored)
+                .refusal_of_change(app, Some(&alone), &stored)
                 .map(|_| Answer::Waits("the quota of its namespace"));
         }
         let require = JobSettings::of(&wish.job).require().into_iter();

@@ -455,15 +455,19 @@ export type JobState = 'Waiting' | 'Started' | 'Ended';
 
 /** A Job that may wait, or such a run of a CronJob. */
 export interface JobStatus {
+  /** Whether it could never start at this site. */
+  barred?: boolean;
+  /** Why the site holds it back. Absent for a power limit. */
+  cause?: string;
   /** When it has to be finished. Equals `submitted` for a Job that has no window. */
   deadline: Timestamp;
   /** Whether that rests on a site's guess, and not on a published forecast. */
   guessed?: boolean;
-  /** Whether it is due, and waits for the power limit of its site. */
+  /** Whether it is due, and its site holds it back. */
   held?: boolean;
   /** Whether it has started too late to finish by then. */
   late?: boolean;
-  /** The name of the Job. */
+  /** The name of the Job. Work of another kind has that kind before it, as in `Pod/train`. */
   name: string;
   /** What the waiting is expected to save, such as `57% carbon (180 instead of 420 g/kWh)`. */
   saves?: string[];

@@ -288,6 +288,10 @@ fn jobs_run_once(team: &mut Team, release: &Release, scene: &Scene<'_>) {
         };
         let mut real = scene.real(team, if *job == Job::Pod { "once" } else { "jobs" });
         real.retain(|(_, one)| is_it(one));
+        assert!(
+            *job != Job::Pod || real.len() < 2,
+            "{namespace}: {name} has started twice"
+        );
         if items(&scene.jobs).any(|one| is_it(one) && has_ended(one)) {
             assert!(*job != Job::Long, "{namespace}: {name} is shown as ended");
             team.memory

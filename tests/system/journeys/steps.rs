@@ -135,7 +135,11 @@ impl Team {
         if self.has_quota {
             let quota = json!({"apiVersion": "v1", "kind": "ResourceQuota",
                 "metadata": {"namespace": namespace, "name": "cpu"}, "spec": {"hard": {"requests.cpu": QUOTA.to_string()}}});
-            shell.must(&format!("krakectl apply -f - <<<'{quota}'"));
+            self.must(
+                shell,
+                "kubectl",
+                &format!("create --validate=false -f - <<<'{quota}'"),
+            );
         }
     }
 
@@ -199,8 +203,7 @@ impl Team {
 
     fn uninstall(&mut self, shell: &Shell) {
         if self.uses_helm {
-            self.must(shell, "kubectl", "delete jobs --all");
-            self.must(shell, "kubectl", "delete pods -l once");
+            self.must(shell, "kubectl", "delete jobs,pods -l once");
             self.must(shell, "helm", "uninstall web --wait");
         } else {
             self.must(shell, "krakectl", "delete app web --keep-volumes --wait");

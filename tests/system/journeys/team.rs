@@ -82,7 +82,7 @@ impl Job {
         let container =
             json!({"name": "c", "image": "sum", "resources": {"requests": {"cpu": cpu}}});
         let pod = json!({"restartPolicy": "Never", "containers": [container]});
-        let job = json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": name, "annotations": {"krake.dev/run-once": "true"}},
+        let job = json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": name, "labels": {"once": "true"}, "annotations": {"krake.dev/run-once": "true"}},
             "spec": {"backoffLimit": 0, "parallelism": pods, "completions": pods, "template": {
                 "metadata": {"annotations": marks}, "spec": pod}}});
         match self {
@@ -110,7 +110,7 @@ impl Team {
             namespace: format!("team-{number}"),
             sites: 1 + usize::from(several),
             has_standby: standby && has_volume && !several,
-            has_quota: uses_helm && !several && number.is_multiple_of(2),
+            has_quota: uses_helm && !several && !is_sealed && number.is_multiple_of(2),
             has_custom: custom && !(is_sealed && uses_helm),
             uses_helm,
             has_volume,

@@ -23,6 +23,8 @@ from typing import Any
 
 # Time limit in seconds for the pipelines to submit their first task, and for them to end.
 LIMIT = 420
+# The same for the 200 tasks of Snakemake.
+SWEEP_LIMIT = 1800
 # Lines of a log that a mismatch shows.
 LINES_SHOWN = 60
 
@@ -51,6 +53,10 @@ CASES = [
 ]
 
 
+# The cases of other loads. Those in one list share a namespace, and the lists run in turn.
+GROUPS = {"wide": [["parsl"], ["airflow-pod", "airflow-pod"]], "killed": [["snakemake"]]}
+
+
 def kubectl(line: str, manifest: object = None) -> str:
     command = ["kubectl", "--request-timeout=60s", *line.split()]
     return subprocess.check_output(command, input=json.dumps(manifest), text=True)
@@ -60,8 +66,8 @@ def listed(what: str) -> list[Any]:
     return list(json.loads(kubectl(f"get {what} --output=json"))["items"])
 
 
-def wait_until(is_done: Callable[[], bool]) -> bool:
-    end = time.monotonic() + LIMIT
+def wait_until(is_done: Callable[[], bool], limit: int = LIMIT) -> bool:
+    end = time.monotonic() + limit
     while not is_done():
         if time.monotonic() > end:
             return False
@@ -111,7 +117,7 @@ class Pipeline:
     def mismatch(self) -> str | None:
         status, error = self.process.poll(), self.case.gives_up
         if status is None:
-            return f"has not ended after {LIMIT} s"
+            return "has not ended in time"
         if error is None:
             return f"has failed with status {status}" if status else None
         if status and error in self.log.read_text(errors="replace"):
@@ -120,42 +126,42 @@ class Pipeline:
 
 
 @contextlib.contextmanager
-def started(case: Case, options: argparse.Namespace) -> Iterator[Pipeline]:
-    """Starts a pipeline with a namespace, a home directory and a process group of its own."""
+def started(case: Case, name: str, options: argparse.Namespace) -> Iterator[Pipeline]:
+    """Starts a pipeline in a namespace, with a home directory and a process group of its own."""
     script, *arguments = case.command.split()
     programs = options.tools.resolve() / script.split("_")[0] / "bin"
-    with namespace(case.name) as name:
-        home = options.logs.resolve() / name
-        home.mkdir(parents=True)
-        environment = {
-            "PATH": f"{programs}:{os.environ['PATH']}",
-            "HOME": str(home),
-            "TMPDIR": str(home),
-            "KUBECONFIG": os.environ["KUBECONFIG"],
-            "DO_NOT_TRACK": "1",
-            "PYTHONDONTWRITEBYTECODE": "1",
-            "PYTHONUNBUFFERED": "1",
-            "PIPELINE_NAMESPACE": name,
-            "PIPELINE_ADDRESS": options.address,
-            "PIPELINE_PATIENT": str(case.gives_up is None),
-        }
-        with open(home / "log", "w") as log:
-            process = subprocess.Popen(
-                [programs / "python", Path(__file__).resolve().with_name("pipelines") / script]
-                + arguments,
-                cwd=home,
-                env=environment,
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                start_new_session=True,
-            )
-        try:
-            yield Pipeline(case, name, process, home / "log")
-        finally:
-            with contextlib.suppress(ProcessLookupError):
-                os.killpg(process.pid, signal.SIGKILL)
-            process.wait()
+    home = options.logs.resolve() / f"{name}-{uuid.uuid4().hex[:4]}"
+    home.mkdir(parents=True)
+    environment = {
+        "PATH": f"{programs}:{os.environ['PATH']}",
+        "HOME": str(home),
+        "TMPDIR": str(home),
+        "KUBECONFIG": os.environ["KUBECONFIG"],
+        "DO_NOT_TRACK": "1",
+        "PYTHONDONTWRITEBYTECODE": "1",
+        "PYTHONUNBUFFERED": "1",
+        "PIPELINE_NAMESPACE": name,
+        "PIPELINE_LOAD": options.load,
+        "PIPELINE_ADDRESS": options.address,
+        "PIPELINE_PATIENT": str(case.gives_up is None),
+    }
+    with open(home / "log", "w") as log:
+        process = subprocess.Popen(
+            [programs / "python", Path(__file__).resolve().with_name("pipelines") / script]
+            + arguments,
+            cwd=home,
+            env=environment,
+            stdin=subprocess.DEVNULL,
+            stdout=log,
+            stderr=log,
+            start_new_session=True,
+        )
+    try:
+        yield Pipeline(case, name, process, home / "log")
+    finally:
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(process.pid, signal.SIGKILL)
+        process.wait()
 
 
 def hold(pipelines: list[Pipeline], seconds: int) -> None:
@@ -173,15 +179,37 @@ def hold(pipelines: list[Pipeline], seconds: int) -> None:
         assert not has_run, f"{one.case.name} has run although the sites are full"
 
 
+def spread(pipelines: list[Pipeline]) -> None:
+    """Waits until pods of the pipelines' namespace have run at two sites."""
+    machines = set()
+
+    def has_spread() -> bool:
+        pods = listed(f"pods --namespace={pipelines[0].namespace}")
+        machines.update(pod["spec"].get("nodeName") for pod in pods)
+        return len(machines - {None}) > 1 or all(one.has_ended() for one in pipelines)
+
+    wait_until(has_spread)
+    assert len(machines - {None}) > 1, f"{pipelines[0].case.name} has used only {machines}"
+
+
 def run(cases: list[Case], options: argparse.Namespace) -> bool:
     with contextlib.ExitStack() as stack:
-        if options.load == "idle":
-            pipelines = [stack.enter_context(started(case, options)) for case in cases]
-        else:
+        shared = options.load in GROUPS and stack.enter_context(namespace(options.load))
+
+        def start(case: Case) -> Pipeline:
+            name = shared or stack.enter_context(namespace(case.name))
+            return stack.enter_context(started(case, name, options))
+
+        if options.load == "full":
             with without_capacity(options.sites):
-                pipelines = [stack.enter_context(started(case, options)) for case in cases]
+                pipelines = [start(case) for case in cases]
                 hold(pipelines, options.hold)
-        wait_until(lambda: all(one.has_ended() for one in pipelines))
+        else:
+            pipelines = [start(case) for case in cases]
+        if options.load == "wide":
+            spread(pipelines)
+        limit = SWEEP_LIMIT if options.load == "killed" else LIMIT
+        wait_until(lambda: all(one.has_ended() for one in pipelines), limit)
         mismatches = [one.mismatch() for one in pipelines]
         for one, mismatch in zip(pipelines, mismatches):
             print(f"--- {options.load}: {one.case.name} {mismatch or 'ends as expected'}")
@@ -194,7 +222,8 @@ def main() -> None:
     formatter = argparse.RawDescriptionHelpFormatter
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=formatter)
     parser.add_argument("tools", type=Path, help="the directory that install.sh has filled")
-    parser.add_argument("load", choices=["idle", "full"], help="whether to fill the sites first")
+    loads = "full: fill the sites first; wide: a site holds one task; killed: 200 tasks"
+    parser.add_argument("load", choices=["idle", "full", *GROUPS], help=loads)
     parser.add_argument("word", nargs="?", default="", help="a part of the names of the cases")
     parser.add_argument("--kubeconfig", type=Path, required=True, help="of a node or a cluster")
     parser.add_argument("--address", default="10.77.0.1", help="of this host, as pods see it")
@@ -210,7 +239,10 @@ def main() -> None:
     cases = [case for case in cases if options.load == "full" or not case.gives_up]
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as scratch:
         options.logs = options.logs or Path(scratch)
-        sys.exit(not run(cases, options))
+        named = {case.name: case for case in cases}
+        groups = GROUPS.get(options.load, [list(named)])
+        chosen = [[named[name] for name in group if name in named] for group in groups]
+        sys.exit(not all([run(group, options) for group in chosen if group]))
 
 
 if __name__ == "__main__":

@@ -95,7 +95,12 @@ pub fn bundle_of(spec: &ApplicationSpec) -> Bundle {
     Bundle {
         manifests: spec.source.manifests.clone(),
         overrides: spec.overrides.clone(),
-        jobs_once: jobs != Some(JobsAt::Each) && spec.source.manifests.iter().any(is_batch),
+        jobs_once: jobs != Some(JobsAt::Each)
+            && spec
+                .source
+                .manifests
+                .iter()
+                .any(krake_workload::jobs::is_single),
     }
 }
 

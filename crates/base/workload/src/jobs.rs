@@ -11,6 +11,8 @@ mod view;
 use std::time::Duration;
 
 use krake_model::ApplicationSpec;
+use krake_model::Viewed as _;
+use krake_model::keys::PLACED;
 use serde_json::Value;
 
 pub use self::ended::ended_on;
@@ -87,6 +89,21 @@ pub fn is_run_once(manifest: &Value) -> bool {
 /// Whether this is a Job or a CronJob.
 pub fn is_batch(manifest: &Value) -> bool {
     matches!(JobKind::of(manifest), Some(JobKind::Job | JobKind::CronJob))
+}
+
+/// Whether `jobs: once` keeps this at one of an application's sites.
+pub fn is_single(manifest: &Value) -> bool {
+    is_batch(manifest) || has_end(manifest) && manifest.view().has(PLACED)
+}
+
+/// Whether this is a Pod that is no work with an end. Parsl cannot set a `restartPolicy`, and
+/// deletes its Pods when their tasks are done.
+pub fn is_lasting_pod(object: &Value) -> bool {
+    let ends = matches!(
+        object["spec"]["restartPolicy"].as_str(),
+        Some("Never" | "OnFailure")
+    );
+    JobKind::Pod.is(object) && !ends && object.view().label("parsl-job-id").is_none()
 }
 
 /// Whether this object is left out at other sites once it has ended: a Job that is marked so, or a

@@ -26,7 +26,8 @@ pub fn lasting_pods(manifest: &Value) -> Option<&Value> {
             pods.template["spec"]["restartPolicy"].as_str(),
             Some("Never" | "OnFailure")
         )
-        || manifest.view().has(HOOK);
+        || manifest.view().has(HOOK)
+        || manifest.view().has(krake_model::keys::PLACED);
     (pods.count > 0 && !ends).then_some(pods.template)
 }
 

@@ -9,7 +9,7 @@ use krake_model::several::{Bundle, Override, Variant};
 use serde_json::{Value, json};
 
 use crate::history::digest_of;
-use crate::jobs::{has_end, is_batch};
+use crate::jobs::{has_end, is_single};
 use crate::needs::kind_of;
 use crate::pods::pods_of;
 use crate::{digest, list, patch, title};
@@ -55,7 +55,7 @@ pub fn render(
 ) -> Vec<Value> {
     let own = manifests
         .iter()
-        .filter(|one| !(variant.without_jobs && is_batch(one)));
+        .filter(|one| !(variant.without_jobs && is_single(one)));
     let render = |source: &Value| {
         let mut manifest = source.clone();
         for entry in variant.overrides.iter().filter_map(|at| overrides.get(*at)) {

@@ -7,7 +7,7 @@ use krake_spec::definitions::Definitions;
 use krake_spec::home::Home;
 use krake_spec::several::sites_of;
 use krake_workload::history::{name_of, overrides_digest};
-use krake_workload::jobs::is_batch;
+use krake_workload::jobs::is_single;
 use krake_workload::needs::{Needs, needs_of};
 use krake_workload::outline::Outline;
 use krake_workload::pods::pods_of;
@@ -42,7 +42,7 @@ impl RevisionSummary {
         let without_jobs = || {
             let others: Vec<Value> = manifests
                 .iter()
-                .filter(|one| !is_batch(one))
+                .filter(|one| !is_single(one))
                 .cloned()
                 .collect();
             needs_of(&others).unwrap_or_default()

@@ -6,7 +6,7 @@ import subprocess
 import sys
 from typing import Any
 
-from settings import BUSYBOX, IS_PATIENT, NAMESPACE, REQUESTS
+from settings import BUSYBOX, IS_PATIENT, LOAD, NAMESPACE, REQUESTS
 
 # Airflow reads its configuration during the import, and then imports this file again.
 sidecar = {"xcom_sidecar_container_image": "localhost/parsl:1"}
@@ -22,13 +22,14 @@ from kubernetes.client import V1ResourceRequirements  # noqa: E402
 
 
 def multiply(name: str, factors: str) -> Any:
+    pause = 20 if LOAD == "wide" else 0
     common = {
         "task_id": name,
         "name": name,
         "namespace": NAMESPACE,
         "in_cluster": False,
         "image": BUSYBOX,
-        "cmds": ["sh", "-c", f"echo $(({factors})) | tee /airflow/xcom/return.json"],
+        "cmds": ["sh", "-c", f"sleep {pause}; echo $(({factors})) | tee /airflow/xcom/return.json"],
         "container_resources": V1ResourceRequirements(requests=REQUESTS),
         "do_xcom_push": True,
     }

@@ -1,9 +1,9 @@
-"""Two apps of Parsl, in a Pod that connects back to this process."""
+"""Two apps of Parsl, in Pods that connect back to this process."""
 
 import parsl
 from parsl.executors import HighThroughputExecutor
 from parsl.providers import KubernetesProvider
-from settings import ADDRESS, CORES, NAMESPACE
+from settings import ADDRESS, CORES, LOAD, NAMESPACE
 
 
 @parsl.python_app
@@ -14,13 +14,16 @@ def multiply(left: tuple[int, str], right: int) -> tuple[int, str]:
 
 
 if __name__ == "__main__":
+    blocks = 2 if LOAD == "wide" else 1
     provider = KubernetesProvider(
         namespace=NAMESPACE,
         image="localhost/parsl:1",
         pod_name="block",
         init_cpu=CORES,
-        init_blocks=1,
-        max_blocks=1,
+        max_cpu=max(CORES, 2),
+        init_blocks=blocks,
+        min_blocks=blocks,
+        max_blocks=blocks,
     )
     # Encryption needs a directory of keys that this process shares with its Pods.
     executor = HighThroughputExecutor(
@@ -28,4 +31,7 @@ if __name__ == "__main__":
     )
     with parsl.load(parsl.Config(executors=[executor])):
         product, host = multiply(multiply((2, ""), 3), 7).result()
+        hosts = {host}
+        while len(hosts) < blocks:
+            hosts |= {one.result()[1] for one in [multiply((1, ""), 1) for _ in range(20)]}
     assert product == 42 and host.startswith("block"), (product, host)

@@ -11,8 +11,9 @@ ADDRESS = os.environ["PIPELINE_ADDRESS"]
 # Without the manual's setting for Jobs that wait, a tool has its default patience.
 IS_PATIENT = os.environ["PIPELINE_PATIENT"] == "True"
 BUSYBOX = "localhost/busybox:1"
-# Each task requests this many cores, so that all pipelines fit into a site at once.
-CORES = 0.1
+LOAD = os.environ["PIPELINE_LOAD"]
+# Each task requests this many cores. All pipelines fit into a site at once, or only one task does.
+CORES = round(0.6 * (os.cpu_count() or 1), 1) if LOAD == "wide" else 0.1
 REQUESTS = {"cpu": str(CORES)}
 
 

@@ -163,6 +163,12 @@ impl Turns {
             }));
         }
         wishes.sort_by_key(|wish| (Reverse(wish.rank.priority), wish.rank.created));
+        // A cluster gives whole seconds, and the queue would order equal times by chance.
+        for equal in wishes.chunk_by_mut(|one, other| one.rank == other.rank) {
+            for (wish, later) in equal.iter_mut().zip(0..1000) {
+                wish.rank.created = wish.rank.created.plus_millis(later);
+            }
+        }
         wishes
     }
 }

@@ -14,8 +14,9 @@ use krake_node_federation::federation::Federation;
 use krake_spec::constraint;
 use krake_workload::annotations;
 use krake_workload::jobs::Timing;
+use krake_workload::jobs::is_lasting_pod;
 use krake_workload::jobs::peers::takes_turns;
-use krake_workload::jobs::{JobKind, JobSettings, JobView, QUEUE_NAME, REQUIRE_MAX, has_end};
+use krake_workload::jobs::{JobSettings, JobView, QUEUE_NAME, REQUIRE_MAX, has_end};
 use krake_workload::possible::Content;
 use krake_workload::title;
 use serde_json::Value;
@@ -45,14 +46,10 @@ pub(super) fn wrong_constraint(
     let text = object.view().annotation(REQUIRE)?;
     (old.and_then(|old| old.view().annotation(REQUIRE)) != Some(text)).then_some(())?;
     let (all, definitions) = (JobSettings::of(object).require(), federation.definitions());
-    let restarts = JobKind::Pod.is(object)
-        && !matches!(
-            object["spec"]["restartPolicy"].as_str(),
-            Some("Never" | "OnFailure")
-        );
+
     let why = if !Feature::Work.is_allowed(&federation.catalog) {
         Feature::Work.needs()
-    } else if !has_end(object) || restarts {
+    } else if !has_end(object) || is_lasting_pod(object) {
         "has an effect only on work that runs once: use `krakectl set --require`".to_owned()
     } else if !(1..=REQUIRE_MAX).contains(&all.len()) {
         format!("must have 1 to {REQUIRE_MAX} constraints, such as `country = DE, carbon < 200`")

@@ -17,6 +17,7 @@ use krake_plain::batch::{Placed, Tie};
 use krake_plain::{bundle, derived};
 use krake_spec::{Defaults, resolve};
 use krake_workload::jobs::has_end;
+use krake_workload::jobs::is_lasting_pod;
 use krake_workload::{shipped, title};
 use serde_json::{Value, json};
 
@@ -183,12 +184,8 @@ impl Checks {
         } else {
             Feature::Work
         };
-        let restarts = write.kind.kind == "Pod"
-            && !matches!(
-                write.object["spec"]["restartPolicy"].as_str(),
-                Some("Never" | "OnFailure")
-            );
-        if feature.is_allowed(catalog) && !restarts {
+
+        if feature.is_allowed(catalog) && !is_lasting_pod(write.object) {
             let sealed = is_sealed.then(|| Placed::Stays(Tie::Sealed, String::new()));
             sealed
                 .unwrap_or_else(|| choice::first(write.object))

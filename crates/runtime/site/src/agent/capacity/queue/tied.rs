@@ -172,6 +172,18 @@ impl Capacity {
         // A namespace fails over whatever the power limit says, but its Jobs obey that.
         let promise = backend.reservations.lock().workload(&assignment.uid);
         let promise = promise.filter(|_| !is_plain || self.power.limit().is_none());
+        // The owner of any other application has reserved, even if a restart has lost the promise.
+        let promise = promise.or_else(|| {
+            let least = || Workload {
+                at_once: Some(Resources::ZERO),
+                ..Workload::new(
+                    assignment.uid,
+                    assignment.app.clone(),
+                    assignment.manifests.clone(),
+                )
+            };
+            (!is_plain && observed.is_none()).then(|| Arc::new(least()))
+        });
         let mut over = Vec::new();
         self.with_tied(assignment, |Tied { turns, started, .. }| {
             match observed {

@@ -181,7 +181,7 @@ def hold(pipelines: list[Pipeline], seconds: int) -> None:
 
 def spread(pipelines: list[Pipeline]) -> None:
     """Waits until pods of the pipelines' namespace have run at two sites."""
-    machines = set()
+    machines: set[str | None] = set()
 
     def has_spread() -> bool:
         pods = listed(f"pods --namespace={pipelines[0].namespace}")
@@ -194,7 +194,7 @@ def spread(pipelines: list[Pipeline]) -> None:
 
 def run(cases: list[Case], options: argparse.Namespace) -> bool:
     with contextlib.ExitStack() as stack:
-        shared = options.load in GROUPS and stack.enter_context(namespace(options.load))
+        shared = stack.enter_context(namespace(options.load)) if options.load in GROUPS else None
 
         def start(case: Case) -> Pipeline:
             name = shared or stack.enter_context(namespace(case.name))

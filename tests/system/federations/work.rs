@@ -67,6 +67,9 @@ fn pods_use_all_sites_keep_their_logs_and_never_start_twice() {
         drain.contains("Pod/once") && drain.contains("fail"),
         "{drain}"
     );
+    let mut moved = pod("default", "once", 1000, LONG);
+    moved["metadata"]["annotations"]["krake.dev/require"] = "country = DE".into();
+    refused(&node(net).apply(&moved), &["create another Pod"]);
     net.run(&["chaos", "kill", "stockholm"]);
     runs.until(2, SOON, |run| run.name == "again");
     until("the Pod has failed", || phase(net, "once") == "Failed");
@@ -314,4 +317,52 @@ fn a_job_that_all_its_sites_call_invalid_fails_also_in_a_sealed_namespace() {
         status.contains("refuses it as invalid") && status.contains("run-for"),
         "{status}"
     );
+}
+
+#[test]
+fn a_hook_gets_freed_quota_before_a_sweep() {
+    let net = &Testnet::small(&["--sites=1"]);
+    let runs = Runs::record(net);
+    apply(net, &quota("1"));
+    for name in ["first", "second"] {
+        apply(net, &job("default", name, 1000, LONG));
+        runs.until(1, SOON, |_| true);
+    }
+    explains(net, "second", "quota");
+    let mut hook = pod("default", "hook", 1000, SHORT);
+    hook["metadata"]["annotations"]["helm.sh/hook"] = "pre-upgrade".into();
+    apply(net, &hook);
+    node(net).delete(&["jobs", "first"]);
+    let all = runs.until(3, SOON, |_| true);
+    assert_eq!(
+        all.iter().map(|run| &run.name).collect_vec(),
+        ["first", "hook", "second"]
+    );
+}
+
+#[test]
+fn a_pod_of_parsl_is_healthy_and_a_drain_names_the_pods_that_fail() {
+    let net = &Testnet::small(&["--sites=2"]);
+    let mut block = tied(pod("default", "block", 1000, LONG));
+    block["metadata"]["labels"]["parsl-job-id"] = "b".into();
+    block["metadata"]["annotations"]
+        .as_object_mut()
+        .unwrap()
+        .remove("testnet.krake.dev/run-for");
+    block["spec"]["restartPolicy"] = "Always".into();
+    for pod in [block, tied(pod("default", "once", 1000, LONG))] {
+        apply(net, &pod);
+    }
+    until("both are known to run", || {
+        node(net)
+            .get(&["applications", "objects"])
+            .is_some_and(|app| {
+                let all = list(&app["status"], "unready");
+                all.iter().filter(|one| one["state"] == "Running").count() == 2
+                    && app["status"]["health"]["state"] == "healthy"
+            })
+    });
+    let drained = ctl(net, "site drain stockholm --wait=false");
+    let said = succeeded(&drained) + &String::from_utf8_lossy(&drained.stderr);
+    assert!(said.contains("Pod/once"), "{said}");
 }

@@ -70,6 +70,9 @@ pub struct Stake {
     pub detail: String,
     /// Whether it has data at the site.
     pub has_data: bool,
+    /// Whether Pods fail, because they do not start twice.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub fails: bool,
     /// Changes while its volumes are copied and that makes progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<String>,
@@ -83,6 +86,7 @@ impl Stake {
             outcome,
             detail: detail.into(),
             has_data: false,
+            fails: false,
             progress: None,
         }
     }

@@ -64,6 +64,7 @@ pub fn at_site(
                 count => format!(" and {} more", count - 1),
             };
             let fails = format!("{}{more} will fail, because a Pod with `restartPolicy: Never` does not start twice", first.name);
+            stake.fails = true;
             stake.detail = match app.app.is_job() && stake.outcome == Outcome::Moves {
                 true => fails,
                 false => format!("{}. {fails}", stake.detail),

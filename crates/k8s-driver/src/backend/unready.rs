@@ -69,7 +69,7 @@ impl Inner {
         has_end
             && !has_ended_as(&object.kind, found)
             && has_work
-            && found["spec"]["restartPolicy"] != "Always"
+            && (found["spec"]["restartPolicy"] != "Always" || object.job(found).is_some())
     }
 
     /// The entry of an object, unless it is ready and does no work with an end.

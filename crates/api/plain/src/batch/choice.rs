@@ -391,7 +391,12 @@ pub fn leave_out(
         before,
     );
     let (mut used, mut refusals, mut left) = (bytes(&manifests), 0, BTreeSet::new());
-    new.sort_by_key(|one| one["metadata"]["creationTimestamp"].as_str());
+    new.sort_by_key(|one| {
+        (
+            !JobSettings::of(one).is_hook(),
+            one["metadata"]["creationTimestamp"].as_str(),
+        )
+    });
     for job in new {
         let has_room = manifests.len() < most && used + size(job) <= bundle::BYTES_MAX;
         if has_room && refusals < REFUSALS_MAX {

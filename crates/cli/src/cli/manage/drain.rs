@@ -106,16 +106,16 @@ async fn read(session: &Session, sites: &[String], brief: bool) -> Outcome<Rest>
     Ok(rest)
 }
 
-/// Names the data at the sites and the applications that cannot move, and returns all stakes. A dry
-/// run also names the applications that move without data.
+/// Names the data at the sites, the Pods that fail and the applications that cannot move, and returns
+/// all stakes. A dry run also names the applications that move without data.
 ///
 /// # Errors
 /// When no node answers.
 pub(super) async fn announce(session: &Session, sites: &[String], dry_run: bool) -> Outcome<Rest> {
     let rest = read(session, sites, false).await?;
     for (site, stakes) in sites.iter().zip(&rest) {
-        let told =
-            (stakes.iter()).filter(|one| dry_run || one.has_data || one.outcome != Fate::Moves);
+        let told = (stakes.iter())
+            .filter(|one| dry_run || one.has_data || one.fails || one.outcome != Fate::Moves);
         tell(session, site, told);
     }
     Ok(rest)

@@ -18,15 +18,16 @@ use krake_node_catalog::controller::{self, Queue, Reconciler, Requeue};
 use krake_node_catalog::records::{self, APPLICATIONS, OBJECTS, RecordError};
 use krake_node_catalog::{frozen, shares};
 use krake_node_federation::federation::Federation;
-use krake_plain::batch::Placed;
 use krake_plain::batch::child::{self, Inheritance, Shared};
 use krake_plain::batch::dispatch::site_of_pods;
 use krake_plain::batch::dispatch::{Child, Job, WAITING_OF_CLASS, plan, summary};
 use krake_plain::batch::width;
+use krake_plain::batch::{Placed, Tie};
 use krake_workload::jobs::JobView;
 use krake_workload::jobs::SHARED;
 use krake_workload::jobs::peers::narrowed;
 use krake_workload::jobs::peers::takes_turns;
+use krake_workload::shipped::{has_ended, origin};
 use parking_lot::Mutex;
 use serde_json::Value;
 
@@ -34,6 +35,9 @@ use super::composer::write_application;
 use super::jobs;
 use crate::store::CatalogStore;
 use crate::stored;
+
+/// For how long a hook that waits for the quota holds back other Jobs. Helm waits as long by default.
+const HOOK_FIRST_MS: u64 = 300_000;
 
 /// The pause after a reconciliation, in which further changes gather.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -319,6 +323,24 @@ impl Dispatcher {
         Ok(write_application(&self.store, new, Some(&old), None).await?)
     }
 
+    /// Whether a new hook waits for the quota. It gets what is freed before the other Jobs do.
+    fn has_waiting_hook(&self, namespace: &str) -> bool {
+        let mut hooks = jobs::entries(self.catalog(), namespace);
+        hooks.retain(|(key, entry)| {
+            now().millis_since(entry.created.timestamp()) < HOOK_FIRST_MS
+                && matches!(jobs::placed(key, entry), Some(Placed::Stays(Tie::Hook, _)))
+        });
+        let is_left_out = |hook: &Value| {
+            let application = stored::application(self.catalog(), namespace).unwrap_or_default();
+            let mut sent = application.manifests().iter().filter_map(origin);
+            sent.all(|(uid, _)| uid != hook.view().uid())
+        };
+        let hooks = stored::parse(&hooks).unwrap_or_default();
+        hooks
+            .iter()
+            .any(|hook| !has_ended(hook) && is_left_out(hook))
+    }
+
     /// The stored Job, unless it has changed into one that must not start.
     fn job(&self, namespace: &str, name: &str) -> Option<Value> {
         let key = jobs::key_of(namespace, name);
@@ -346,6 +368,9 @@ impl Dispatcher {
         if !quotas.apply_to(namespace) {
             let written = join_all(jobs.iter().map(|(_, job)| write(of(job)))).await;
             return Ok(written.into_iter().collect::<Result<(), _>>()?);
+        }
+        if !jobs.is_empty() && self.has_waiting_hook(namespace) {
+            return Ok(());
         }
         for (app, job) in jobs {
             let fits = |job: &Value| quotas.refusal(&app, &of(job)).is_none();

@@ -8,7 +8,6 @@ use krake_kube_api::Cause;
 use krake_model::Viewed as _;
 use krake_model::keys::FINISH_WITHIN;
 use krake_model::keys::REQUIRE;
-use krake_model::keys::SITE;
 use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::level::Feature;
 use krake_node_federation::federation::Federation;
@@ -52,11 +51,8 @@ pub(super) fn wrong_constraint(
         Feature::Work.needs()
     } else if !has_end(object) || is_lasting_pod(object) {
         "has an effect only on work that runs once: use `krakectl set --require`".to_owned()
-    } else if old.is_some_and(|old| {
-        old.view().has(SITE) && JobView::of(old).is_some_and(JobView::starts_once)
-    }) {
-        "cannot change in a Pod that has started and would fail in a move: create another Pod"
-            .to_owned()
+    } else if old.is_some() && object["spec"]["restartPolicy"] == "Never" {
+        "cannot change in a Pod that would fail in a move: create another Pod".to_owned()
     } else if !(1..=REQUIRE_MAX).contains(&all.len()) {
         format!("must have 1 to {REQUIRE_MAX} constraints, such as `country = DE, carbon < 200`")
     } else {

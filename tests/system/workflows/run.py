@@ -23,6 +23,8 @@ from typing import Any
 
 # Time limit in seconds for the pipelines to submit their first task, and for them to end.
 LIMIT = 420
+# The same for the 200 tasks of Snakemake.
+SWEEP_LIMIT = 1800
 # Lines of a log that a mismatch shows.
 LINES_SHOWN = 60
 
@@ -52,7 +54,7 @@ CASES = [
 
 
 # The cases of other loads. Those in one list share a namespace, and the lists run in turn.
-GROUPS = {"wide": [["parsl"], ["airflow-pod", "airflow-pod"]]}
+GROUPS = {"wide": [["parsl"], ["airflow-pod", "airflow-pod"]], "killed": [["snakemake"]]}
 
 
 def kubectl(line: str, manifest: object = None) -> str:
@@ -64,8 +66,8 @@ def listed(what: str) -> list[Any]:
     return list(json.loads(kubectl(f"get {what} --output=json"))["items"])
 
 
-def wait_until(is_done: Callable[[], bool]) -> bool:
-    end = time.monotonic() + LIMIT
+def wait_until(is_done: Callable[[], bool], limit: int = LIMIT) -> bool:
+    end = time.monotonic() + limit
     while not is_done():
         if time.monotonic() > end:
             return False
@@ -206,7 +208,8 @@ def run(cases: list[Case], options: argparse.Namespace) -> bool:
             pipelines = [start(case) for case in cases]
         if options.load == "wide":
             spread(pipelines)
-        wait_until(lambda: all(one.has_ended() for one in pipelines))
+        limit = SWEEP_LIMIT if options.load == "killed" else LIMIT
+        wait_until(lambda: all(one.has_ended() for one in pipelines), limit)
         mismatches = [one.mismatch() for one in pipelines]
         for one, mismatch in zip(pipelines, mismatches):
             print(f"--- {options.load}: {one.case.name} {mismatch or 'ends as expected'}")
@@ -219,7 +222,7 @@ def main() -> None:
     formatter = argparse.RawDescriptionHelpFormatter
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=formatter)
     parser.add_argument("tools", type=Path, help="the directory that install.sh has filled")
-    loads = "full: fill the sites first; wide: a site holds one task"
+    loads = "full: fill the sites first; wide: a site holds one task; killed: 200 tasks"
     parser.add_argument("load", choices=["idle", "full", *GROUPS], help=loads)
     parser.add_argument("word", nargs="?", default="", help="a part of the names of the cases")
     parser.add_argument("--kubeconfig", type=Path, required=True, help="of a node or a cluster")

@@ -11,7 +11,7 @@ use axum::Json;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::{IntoResponse as _, Response};
-use http::{HeaderValue, Method, header};
+use http::{HeaderValue, Method, StatusCode, header};
 use krake_access::audit::Record;
 use krake_access::rbac::Wanted;
 use krake_driver::DependentKind;
@@ -19,12 +19,14 @@ use krake_kube_api::selector::{FieldSelector, LabelSelector};
 use krake_kube_api::service::asked::Hide;
 use krake_kube_api::service::body::{delete_options_of, parse_body, read_bytes};
 use krake_kube_api::service::failure;
+use krake_node_objects::plain::jobs;
 use krake_plain::shown::take_back;
+use krake_workload::shipped::has_ended;
 
 use krake_kube_api::{ApiError, Cause, Freshness, Store as _};
 use krake_model::Viewed as _;
 use krake_node_catalog::kinds::access::QUOTAS;
-use krake_node_catalog::{formats, volumes};
+use krake_node_catalog::{formats, records, volumes};
 use krake_node_objects::store::write_error;
 use krake_node_site::dependents::Origin;
 use krake_node_site::pods::{Order, require_controller};
@@ -140,7 +142,25 @@ impl Call<'_> {
         match (verb, self.mirror.of) {
             ("delete", _) => {
                 let options = delete_options_of(request).await?;
-                Ok(Json(self.delete(&origin, &object, &options).await?).into_response())
+                let deleted =
+                    match object["status"]["phase"] == "Unknown" && self.goes_with_job(&object) {
+                        true => deletion_of(&options, &object)
+                            .and(Err(ApiError::unavailable("it is silent"))),
+                        false => self.delete(&origin, &object, &options).await,
+                    };
+                match deleted {
+                    Err(error) if error.code == 503 && self.goes_with_job(&object) => {
+                        let later = format!(
+                            "{} does not answer, so it removes the pod only with its Job",
+                            origin.site
+                        );
+                        Ok(with_warnings(
+                            (StatusCode::ACCEPTED, Json(object)).into_response(),
+                            &[later],
+                        ))
+                    }
+                    deleted => Ok(Json(deleted?).into_response()),
+                }
             }
             (_, DependentKind::Claim) => self.grow(&origin, &object, request).await,
             (_, DependentKind::Job) => Err(ApiError::method_not_allowed(format!(
@@ -148,6 +168,21 @@ impl Call<'_> {
             ))),
             (_, DependentKind::Pod) => self.amend(&object, request).await,
         }
+    }
+
+    /// Whether this is a pod of a plain Job, and one of the two has ended. Workflow tools delete such a
+    /// pod before its Job, and stop at an error.
+    fn goes_with_job(self, pod: &Value) -> bool {
+        let owner = pod.view().owners().iter().find(|one| one["kind"] == "Job");
+        let job = owner.and_then(|owner| {
+            let key = records::object(jobs::PLURAL, self.names().0, owner["name"].as_str()?);
+            self.shared.parts.federation.catalog.read(&key)
+        });
+        let containers = krake_workload::list(&pod["status"], "containerStatuses");
+        let has_exited = |one: &Value| one["state"]["terminated"].is_object();
+        job.is_some_and(|(job, _)| {
+            has_ended(&job) || !containers.is_empty() && containers.iter().all(has_exited)
+        })
     }
 
     /// Removes from a write to the catalog what its client has only sent back.

@@ -1,4 +1,4 @@
-"""Snakemake runs the two rules of the Snakefile as Jobs, which share their files through S3."""
+"""Snakemake runs the rules of the Snakefile as Jobs, which share their files through S3."""
 
 import os
 import shutil
@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 import boto3
-from settings import ADDRESS, CORES, NAMESPACE, free_port, serve
+from settings import ADDRESS, CORES, LOAD, NAMESPACE, free_port, serve
 
 
 def main() -> None:
@@ -24,6 +24,10 @@ def main() -> None:
         --container-image localhost/snakemake:1 --kubernetes-cpu-scalar {CORES}
         --default-storage-provider s3 --default-storage-prefix s3://results
         --storage-s3-endpoint-url {url} --seconds-between-status-checks 2"""
+    if LOAD == "killed":
+        subprocess.run([*command.split(), "--retries=0", "sweep"], check=True)
+        assert s3.list_objects_v2(Bucket="results", Prefix="sweep/")["KeyCount"] == 200
+        return
     subprocess.run(command.split(), check=True)
     result = s3.get_object(Bucket="results", Key="second.txt")["Body"].read()
     assert result.startswith(b"42 from snakejob-"), result

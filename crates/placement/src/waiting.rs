@@ -44,6 +44,7 @@ impl Waiting<'_> {
             held: false,
             cause: None,
             barred: false,
+            uncounted: false,
         }
     }
 

@@ -13,21 +13,24 @@ use krake_node_catalog::catalog::{self, Catalog};
 use krake_node_catalog::clock::now;
 use krake_node_catalog::records;
 use krake_node_objects::plain::jobs;
+use krake_node_objects::reflect::why_barred;
 use krake_owner::world::World as _;
 use krake_placement::decide::SiteState;
 use krake_plain::batch::Placed;
 use krake_plain::batch::child::{self, Inheritance, Shared};
 use krake_plain::batch::dispatch::{Child, Job};
 use krake_plain::batch::width;
+use krake_plain::reflect::{NODE_LOST, is_invalid};
 use krake_spec::constraint;
 use krake_workload::jobs::JobSettings;
 use krake_workload::jobs::peers::narrowed;
-use krake_workload::jobs::{JobKind, JobView, Progress};
+use krake_workload::jobs::{JobEnd, JobKind, JobView, Progress};
 use krake_workload::needs::needs_of;
+use krake_workload::shipped::manifest_of;
 use krake_workload::shipped::origin;
 use krake_workload::{list, title};
 use serde::Deserialize as _;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::ApiParts;
 use super::dependents::parameters;
@@ -90,7 +93,9 @@ fn turn(parts: &ApiParts, app: &AppKey, (job, own): (&Value, &Job)) -> (String, 
         count => format!("{count} Jobs of its namespace are ahead of it"),
     };
     let stored = application(app).map(|stored| (Child::of(&stored), stored));
-    if let Some((child, stored)) = stored.filter(|(child, _)| child.job == own.uid) {
+    if let Some((child, stored)) =
+        stored.filter(|(child, _)| child.job == own.uid && !child.is_deleted)
+    {
         let plan = app.job().and_then(|name| plan_of(&stored, &name));
         let waits = match plan.filter(is_early) {
             _ if child.is_barred => "for a site that can run it".to_owned(),
@@ -99,6 +104,10 @@ fn turn(parts: &ApiParts, app: &AppKey, (job, own): (&Value, &Job)) -> (String, 
         };
         return (waits, Some(app.clone()));
     }
+    if let Some(why) = why_barred(catalog, app, job) {
+        let waits = "until no other Job needs its quota. No site could run it at its last attempt";
+        return (format!("{waits}: {why}"), None);
+    }
     let could_fit = |job: &Value| parts.store.quotas.refusal_of_job(namespace, job).is_none();
     let wanted = child::application(
         &narrowed(job, width::least(job, &[], could_fit)),
@@ -106,7 +115,12 @@ fn turn(parts: &ApiParts, app: &AppKey, (job, own): (&Value, &Job)) -> (String, 
         (&Inheritance::of(&Value::Null), &Shared::default()),
     );
     if let Some(why) = parts.store.quotas.refusal(app, &wanted) {
-        return (format!("for its quota; {count}. Now: {why}"), None);
+        let count = if ahead.is_empty() {
+            String::new()
+        } else {
+            format!("; {count}")
+        };
+        return (format!("for its quota{count}. Now: {why}"), None);
     }
     let equal = ahead.iter().filter(|(_, one)| one.class == own.class);
     let mut equal = equal.map(|(name, _)| app_of_job(namespace, name));
@@ -128,6 +142,20 @@ fn held_for(plan: &JobStatus) -> String {
         Some(cause) if plan.barred => format!("in vain at {}: {cause}", plan.site),
         Some(cause) => format!("at {} for {cause}", plan.site),
         None => format!("until the power limit of {} allows it", plan.site),
+    }
+}
+
+/// What a Job waits for that its namespace's Application does not have yet.
+fn left_out(parts: &ApiParts, application: &Value, job: &Value) -> String {
+    let (quotas, namespace) = (&parts.store.quotas, job.view().namespace());
+    let could_fit = |job: &Value| quotas.refusal_of_job(namespace, job).is_none();
+    let least = narrowed(job, width::least(job, application.manifests(), could_fit));
+    let mut with = application.clone();
+    with["spec"]["source"] = json!({"namespace": {},
+        "manifests": ([application.manifests(), &[manifest_of(&least)]].concat())});
+    match quotas.refusal(&app_of(namespace), &with) {
+        Some(why) => format!("for its quota. Now: {why}"),
+        None => "until its namespace has a site, and is below its limit of objects".to_owned(),
     }
 }
 
@@ -169,21 +197,28 @@ fn way_out(parts: &ApiParts, application: &Value, job: &Value, site: &str) -> St
             && needs.others.iter().all(has)
             && require.iter().all(holds)
     };
-    let Some(other) = moment
-        .sites()
-        .iter()
-        .find(fits)
-        .map(|other| &other.target.site)
-    else {
+    let fitting = moment.sites().iter().filter(fits);
+    let Some(other) = fitting.min_by_key(|other| other.no_transfers.is_some()) else {
         return "No other allowed site has what it needs now".to_owned();
     };
-    let (action, what) = match krake_workload::needs::has_data(application) {
-        true => (Action::CopyData(other), "its namespace with its data"),
-        false => (Action::Move(other), "its namespace"),
+    let own = moment.sites().iter().filter(|one| one.target.site == site);
+    let mut obstacles = own
+        .chain([other])
+        .filter_map(|one| Some((&one.target.site, one.no_transfers.as_ref()?)));
+    let other = &other.target.site;
+    let (action, what, obstacle) = match krake_workload::needs::has_data(application) {
+        true => (
+            Action::CopyData(other),
+            "its namespace with its data",
+            obstacles.next(),
+        ),
+        false => (Action::Move(other), "its namespace", None),
     };
+    let first = obstacle.map(|(at, why)| format!(", once {at} can copy volumes: {why}"));
     format!(
-        "{} moves {what} to a site that has what it needs",
-        application.app_view().key().command(action)
+        "{} moves {what} to a site that has what it needs{}",
+        application.app_view().key().command(action),
+        first.unwrap_or_default()
     )
 }
 
@@ -217,6 +252,8 @@ fn explain_run(run: JobStatus, is_moving: bool) -> JobWhy {
         site: Some(run.site),
         placed: "with its namespace, because it is a run of a CronJob".to_owned(),
         waits,
+        cause: None,
+        has_no_output: false,
     }
 }
 
@@ -249,12 +286,26 @@ const fn state_of(progress: Progress, is_site_silent: bool) -> &'static str {
 }
 
 /// What a Job waits for that its site has started.
-fn for_pods(job: JobView<'_>, namespace: &str) -> String {
+fn for_pods(job: JobView<'_>, namespace: &str, is_suspended: bool) -> String {
     let pods = match (job.kind, job.name()) {
         (JobKind::Job, name) => format!("pods -n {namespace} -l job-name={name}"),
         (kind, name) => format!("{} {name} -n {namespace}", kind.name().to_lowercase()),
     };
-    format!("for its pods in that cluster; `kubectl describe {pods}` has their state")
+    match job.is_queued() && is_suspended {
+        true => {
+            "for Kueue to admit it; the site's operator knows the state of its queue".to_owned()
+        }
+        false => format!("for its pods in that cluster; `kubectl describe {pods}` has their state"),
+    }
+}
+
+/// What a running Job waits for if it has fewer pods than it could use.
+fn narrowed_at_site(job: &Value) -> Option<String> {
+    let (view, active) = (JobView::job(job)?, job["status"]["active"].as_u64()?);
+    let useful = view.completions_left()?.min(view.width());
+    // After a failure, the Job waits before it gets another pod.
+    (active < useful && job["status"]["failed"].is_null())
+        .then(|| format!("for capacity at its site, where {active} of its {useful} pods run"))
 }
 
 /// Why the Job with this label is held, from the status of its Application. That lists only the
@@ -270,10 +321,20 @@ fn hold_of(application: &Value, name: &str, is_withheld: bool) -> Option<JobStat
         .filter(|one| one.held)
 }
 
+fn how_placed(parts: &ApiParts, namespace: &str, placed: Option<Placed>) -> String {
+    let federation = &parts.federation;
+    match placed {
+        Some(placed) => placed.explain(),
+        None if federation.seals.holders(&federation.catalog, namespace).is_some() => {
+            "with its namespace, because that is sealed".to_owned()
+        }
+        None => "with its namespace, because it was adopted, or is older than the level that places it by itself".to_owned(),
+    }
+}
+
 /// Explains the Job of an Application's name. Also returns the Application that says more.
 pub(super) fn explain(parts: &ApiParts, app: &AppKey) -> Option<(JobWhy, Option<AppKey>)> {
-    let (federation, namespace) = (&parts.federation, &app.namespace);
-    let catalog = &federation.catalog;
+    let (catalog, namespace) = (&parts.federation.catalog, &app.namespace);
     let name = app.job()?;
     let application = catalog.read(&records::app_key(&app_of(namespace)));
     let application = application.map(|(one, _)| one).unwrap_or_default();
@@ -297,10 +358,11 @@ pub(super) fn explain(parts: &ApiParts, app: &AppKey) -> Option<(JobWhy, Option<
         .find(|copy| copy.is_silent() && sent.is_some());
     let state = state_of(own.progress, silent.is_some()).to_owned();
     let site = jobs::site(&entry).map(str::to_owned);
+    let is_suspended = job.view().holds("Suspended");
     let held = hold_of(
         running,
         &name,
-        site.is_none() || job.view().holds("Suspended"),
+        site.is_none() || is_suspended && !view.is_queued(),
     );
     let held = held.as_ref().filter(|_| own.progress == Progress::Waiting);
     let narrow = sent
@@ -336,8 +398,7 @@ pub(super) fn explain(parts: &ApiParts, app: &AppKey) -> Option<(JobWhy, Option<
         }
         Some(Placed::Alone | Placed::Undecided) => (None, None),
         Some(Placed::Stays(..)) if sent.is_none() => {
-            let why = "until its namespace has a site, and enough is left of its quota and its limit of objects";
-            (Some(why.to_owned()), None)
+            (Some(left_out(parts, &application, &job)), None)
         }
         Some(Placed::Stays(..)) | None if is_deferred => (Some(MOVED.to_owned()), None),
         Some(Placed::Stays(..)) | None if let Some(plan) = held => {
@@ -351,17 +412,18 @@ pub(super) fn explain(parts: &ApiParts, app: &AppKey) -> Option<(JobWhy, Option<
         }
         // The status of the namespace's Application may be about another Job.
         Some(Placed::Stays(..)) | None if site.is_some() => (
-            (own.progress == Progress::Waiting).then(|| for_pods(view, namespace)),
+            match own.progress {
+                Progress::Waiting => Some(for_pods(view, namespace, is_suspended)),
+                _ => narrowed_at_site(&job),
+            },
             None,
         ),
         Some(Placed::Stays(..)) | None => (None, Some(app_of(namespace))),
     };
-    let placed = match placed {
-        Some(placed) => placed.explain(),
-        None if federation.seals.holders(catalog, namespace).is_some() => {
-            "with its namespace, because that is sealed".to_owned()
-        }
-        None => "with its namespace, because it was adopted, or is older than the level that places it by itself".to_owned(),
+    let placed = how_placed(parts, namespace, placed);
+    let cause = match view.end() {
+        Some(JobEnd::Failed(why)) => why.filter(|why| !why.is_empty()).map(str::to_owned),
+        _ => None,
     };
     Some((
         JobWhy {
@@ -369,6 +431,8 @@ pub(super) fn explain(parts: &ApiParts, app: &AppKey) -> Option<(JobWhy, Option<
             site,
             placed,
             waits,
+            cause,
+            has_no_output: job["status"]["reason"] == NODE_LOST || is_invalid(&job),
         },
         more,
     ))

@@ -70,6 +70,12 @@ fn pods_use_all_sites_keep_their_logs_and_never_start_twice() {
     let mut moved = pod("default", "once", 1000, LONG);
     moved["metadata"]["annotations"]["krake.dev/require"] = "country = DE".into();
     refused(&node(net).apply(&moved), &["create another Pod"]);
+    let effects = ctl(net, "set --require country!=SE --dry-run");
+    let effects = succeeded(&effects) + &String::from_utf8_lossy(&effects.stderr);
+    assert!(
+        effects.contains("Pod/once") && !effects.contains("do not move"),
+        "{effects}"
+    );
     net.run(&["chaos", "kill", "stockholm"]);
     runs.until(2, SOON, |run| run.name == "again");
     until("the Pod has failed", || phase(net, "once") == "Failed");
@@ -78,6 +84,11 @@ fn pods_use_all_sites_keep_their_logs_and_never_start_twice() {
         at(net.site("stockholm"), "pods", "again").is_none()
     });
     assert_eq!(phase(net, "once"), "Failed");
+    let why = succeeded(&ctl(net, "why pod once"));
+    assert!(
+        why.contains("does not start again") && !why.contains("logs"),
+        "{why}"
+    );
     assert_eq!(runs.all().len(), 24 + 3);
 }
 
@@ -190,6 +201,48 @@ fn a_namespace_answers_for_work_with_constraints_of_its_own() {
             })
     });
     assert_eq!(runs.all().len(), 1);
+}
+
+#[test]
+fn a_job_that_no_site_can_run_leaves_its_quota_to_others_and_needs_it_again() {
+    let net = &Testnet::small(&["--sites=1"]);
+    let runs = Runs::record(net);
+    apply(net, &quota("2"));
+    apply(
+        net,
+        &app("web", "1", "carbon")["spec"]["source"]["manifests"][0],
+    );
+    until("the namespace has a site", || {
+        at(node(net), "deployments", "web").is_some()
+    });
+    for (name, stays) in [("alone", false), ("stays", true)] {
+        let mut barred = job("default", name, 1000, SHORT);
+        let notes = &mut barred["metadata"]["annotations"];
+        notes["krake.dev/require"] = "country = FR".into();
+        notes["krake.dev/with-namespace"] = stays.to_string().into();
+        apply(net, &barred);
+        explains(net, name, "country");
+        let other = format!("after-{name}");
+        apply(net, &job("default", &other, 1000, LONG));
+        runs.until(1, SOON, |run| run.name == other);
+        explains(net, name, "country");
+        prints(net, "doctor", name);
+
+        barred["metadata"]["annotations"]["krake.dev/require"] = "country = DE".into();
+        apply(net, &barred);
+        explains(
+            net,
+            name,
+            if stays {
+                "the quota of its namespace"
+            } else {
+                "for its quota"
+            },
+        );
+        node(net).delete(&["jobs", &other]);
+        runs.until(1, SOON, |run| run.name == name && run.has_succeeded);
+    }
+    assert_eq!(most_at_once(&runs.all()), 1, "{:?}", runs.all());
 }
 
 #[test]
@@ -365,4 +418,29 @@ fn a_pod_of_parsl_is_healthy_and_a_drain_names_the_pods_that_fail() {
     let drained = ctl(net, "site drain stockholm --wait=false");
     let said = succeeded(&drained) + &String::from_utf8_lossy(&drained.stderr);
     assert!(said.contains("Pod/once"), "{said}");
+}
+
+#[test]
+fn the_pod_of_an_ended_job_can_be_deleted_while_its_site_is_lost() {
+    let net = &Testnet::small(&["--sites=3"]);
+    let runs = Runs::record(net);
+    apply(net, &job("default", "task", 1000, SHORT));
+    let site = runs.until(1, SOON, |run| run.has_succeeded).remove(0).site;
+    explains(net, "task", "has succeeded");
+    let pod = items(node(net), "pods").remove(0);
+    net.run(&["chaos", "kill", &site]);
+    let pod = format!(
+        "/api/v1/namespaces/default/pods/{}",
+        pod["metadata"]["name"].as_str().unwrap()
+    );
+    for path in [&pod, "/apis/batch/v1/namespaces/default/jobs/task"] {
+        succeeded(&node(net).request(http::Method::DELETE, path, None));
+    }
+    net.run(&["chaos", "restart", &site]);
+    until("the site has removed the pod", || {
+        let pods = net
+            .site(&site)
+            .cluster_get(&["pods", "-n", "krake-default"]);
+        pods.is_some_and(|pods| list(&pods, "items").is_empty())
+    });
 }

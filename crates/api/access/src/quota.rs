@@ -8,7 +8,7 @@ use krake_model::AppOrigin;
 use krake_model::Viewed as _;
 use krake_model::plain::is_custom_group;
 use krake_model::resources::{parse_quantity, parse_quantity_millis};
-use krake_workload::jobs::{has_end, lingers};
+use krake_workload::jobs::{JobView, has_end, lingers};
 use krake_workload::pods::all_pods;
 use krake_workload::pods::pods_of;
 use krake_workload::requests::{CPU, MEMORY, PODS, Requests};
@@ -180,6 +180,13 @@ pub fn combine(all: &mut Amounts, more: &Amounts, with: fn(u64, u64) -> u64) {
     }
 }
 
+/// Whether the quota leaves out a Job of a namespace's Application, because its site could not run it.
+pub fn is_uncounted(application: &Value, job: &Value) -> bool {
+    let mut held = list(&application["status"], "jobs").iter();
+    let is_it = |one: &Value| JobView::job(job).is_some_and(|job| one["name"] == job.label());
+    held.any(|one| one["uncounted"] == true && is_it(one))
+}
+
 /// What an Application takes. An autoscaled object counts with the most pods that it can get, a
 /// DaemonSet with those that it has at its site, a machine as a pod, and a completed Job not at
 /// all. The pods of all its sites count.
@@ -224,6 +231,7 @@ pub fn demand(application: &Value) -> Demand {
             if !completed.is_empty()
                 && completed.contains(&digest(manifest).into())
                 && !lingers(manifest)
+                || is_uncounted(application, manifest)
             {
                 continue;
             }

@@ -53,6 +53,16 @@ pub struct JobWhy {
     pub placed: String,
     /// What it waits for in its namespace, and how many Jobs are ahead.
     pub waits: Option<String>,
+    /// Why it has failed, if its status says that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<String>,
+    /// Whether it has failed without pods, so that it has no output.
+    #[serde(
+        default,
+        rename = "hasNoOutput",
+        skip_serializing_if = "std::ops::Not::not"
+    )]
+    pub has_no_output: bool,
 }
 
 /// The answer of `/v1/plan`.

@@ -11,6 +11,7 @@
 //! - [`child`]: that Application
 //! - [`width`]: how many pods a quota leaves to a Job
 
+pub mod barred;
 pub mod child;
 pub mod choice;
 pub mod dispatch;

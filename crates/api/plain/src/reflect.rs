@@ -32,7 +32,8 @@ use serde_json::Value;
 use crate::batch::Placed;
 
 pub use self::copies::{SiteCopy, Standing};
-pub(crate) use self::invalid::is_invalid;
+pub use self::ends::NODE_LOST;
+pub use self::invalid::is_invalid;
 pub use self::rollouts::HASH;
 pub(crate) use self::rollouts::revision_of;
 pub use self::warnings::Warning;

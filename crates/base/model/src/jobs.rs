@@ -178,6 +178,9 @@ pub struct JobStatus {
     /// Whether it could never start at this site.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub barred: bool,
+    /// Whether its quota leaves it out, because it was barred. It needs that quota again to start.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub uncounted: bool,
 }
 
 impl JobStatus {

@@ -259,7 +259,7 @@ fn warnings(Costs { data, jobs }: &Costs) -> Vec<String> {
         let named = names[..names.len().min(NAMED_MAX)].join(", ");
         let what = match (names.len(), to) {
             (_, Some(_)) if fails => {
-                format!("these Pods stop at {from} and fail, because they do not start twice")
+                format!("this work stops at {from} and fails, because it does not start twice")
             }
             (1, Some(to)) => format!("1 running Job stops at {from}, and starts over at {to}"),
             (n, Some(to)) => format!("{n} running Jobs stop at {from}, and start over at {to}"),

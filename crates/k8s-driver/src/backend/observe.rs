@@ -461,7 +461,10 @@ impl Inner {
                     let own = health.message.as_deref().unwrap_or_default();
                     let more = trouble.filter(|more| !own.contains(more));
                     let parts = [health.message, more].into_iter().flatten();
-                    format!("{object}: {}", parts.collect::<Vec<_>>().join(": "))
+                    let (text, start) =
+                        (parts.collect::<Vec<_>>().join(": "), format!("{object}: "));
+                    // The message of a refusal names the object already.
+                    format!("{start}{}", text.strip_prefix(&start).unwrap_or(&text))
                 });
             }
         }

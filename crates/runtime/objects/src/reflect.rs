@@ -22,10 +22,11 @@ use krake_node_catalog::kinds::views::{self, Placement};
 use krake_node_catalog::level::Feature;
 use krake_node_catalog::records::{self, APPLICATIONS, CopyReport, ReportedState};
 use krake_owner::status::EventDraft;
+use krake_plain::batch::dispatch::Job;
 use krake_plain::reflect::{Changes, Namespace, SiteCopy, Standing, Warning, reflect};
 use krake_workload::custom::group_of;
 use krake_workload::needs::kind_of;
-use krake_workload::shipped::{is_refused, origin};
+use krake_workload::shipped::{has_ended, is_refused, origin};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -334,7 +335,11 @@ impl Reflector {
         let mut changes = reflect(namespace, now());
         if app.is_job() {
             // It is no problem that a Job waits for its turn.
-            let barred = job.zip(reason).filter(|_| status.no_site_admits);
+            let open = objects.first().filter(|job| !has_ended(job));
+            let barred = match decision.is_some() && metadata.deletion_timestamp.is_none() {
+                true => job.zip(reason).filter(|_| status.no_site_admits),
+                false => open.and_then(|job| Some((job, why_barred(&self.catalog, app, job)?))),
+            };
             changes.warnings = Vec::from_iter(barred.map(|(job, message)| Warning {
                 object: job.clone(),
                 reason: EventReason::NoSuitableSite,
@@ -380,7 +385,7 @@ impl Reflector {
     /// Keeps one event for each warning, as long as it holds.
     fn warn(&self, app: &AppKey, warnings: Vec<Warning>) -> Vec<Operation> {
         let (mut operations, expect) = (Vec::new(), Expect::Any);
-        let begin = format!("{}.warning-", app.name);
+        let begin = warnings_of(app);
         let key = |name: &str| records::object_key("events", &app.namespace, name);
         let known = self
             .catalog
@@ -388,8 +393,7 @@ impl Reflector {
         let known = known.into_iter().map(|(key, event, _)| (key, event));
         let mut known: BTreeMap<String, Value> = known.collect();
         for one in warnings.into_iter().take(EVENTS_MAX) {
-            let uid = one.object.view().uid();
-            let name = format!("{begin}{}", uid.replace('-', ""));
+            let name = warning_name(app, &one.object);
             let told = known.remove(&key(&name));
             if told.is_none_or(|told| told["message"] != one.message) {
                 let event = event_about(app, &one.object, (one.reason, one.message), &name);
@@ -423,6 +427,32 @@ impl Reflector {
         }
         operations
     }
+}
+
+/// How the names of an application's warnings begin. The owner deletes the events that begin with the
+/// application's name and a dot, and the warning of a Job has to outlast its Application.
+fn warnings_of(app: &AppKey) -> String {
+    let separator = if app.is_job() {
+        "_warning."
+    } else {
+        ".warning-"
+    };
+    format!("{}{separator}", app.name)
+}
+
+fn warning_name(app: &AppKey, object: &Value) -> String {
+    let name = warnings_of(app) + &object.view().uid().replace('-', "");
+    match app.is_job() {
+        // The warning is not about a Job that has changed its needs.
+        true => format!("{name}{:.8}", Job::of(object, 0).class),
+        false => name,
+    }
+}
+
+/// Why no site could run a Job that is placed by itself, at its last attempt.
+pub fn why_barred(catalog: &Catalog, app: &AppKey, job: &Value) -> Option<String> {
+    let key = records::object("events", &app.namespace, &warning_name(app, job));
+    Some(catalog.read(&key)?.0["message"].as_str()?.to_owned())
 }
 
 /// A Warning event about a plain object.

@@ -5,7 +5,7 @@ use krake_model::ApplicationSpec;
 use krake_model::Viewed as _;
 use krake_model::continuity::UnreadyState;
 use krake_model::decision::{DecisionRecord, Target, Trigger};
-use krake_model::jobs::title_of;
+use krake_model::jobs::{JobKind, title_of};
 use krake_model::plain::{APP, JOB_PREFIX};
 use krake_model::stakes::{Costs, DisplacedJob};
 use krake_node_catalog::records;
@@ -69,7 +69,16 @@ fn tied_jobs(app: &StoredApp, decisions: &[DecisionRecord]) -> Vec<DisplacedJob>
         to: Some(to.site.clone()),
         fails: job.starts_once,
     });
-    displaced.collect()
+    let crons = app.status.unready.iter().filter(|one| {
+        one.state == UnreadyState::Running && JobKind::CronJob.name_in(&one.name).is_some()
+    });
+    let runs = crons.map(|cron| DisplacedJob {
+        name: cron.name.clone(),
+        from: from.site.clone(),
+        to: Some(to.site.clone()),
+        fails: true,
+    });
+    displaced.chain(runs).collect()
 }
 
 /// Decides about each Job that is placed by itself, with the policy that it would inherit.

@@ -269,7 +269,7 @@ impl Rules<'_> {
                 true => app_of_job(&self.key.namespace, &job.name).command(Action::Why),
                 false => self.key.command(Action::WhyInDetail),
             };
-            let help = format!("{why} says where it would fit; or lower its requests");
+            let help = format!("{why} says where it would fit; or correct the Job");
             self.report(
                 Degraded,
                 (

@@ -7,6 +7,7 @@ use krake_model::command::Action;
 use krake_model::condition::ConditionType;
 use krake_model::continuity::{Unready, UnreadyState};
 use krake_model::jobs::JobState;
+use krake_model::jobs::title_of;
 use krake_workload::jobs::{JobKind, JobView};
 use krake_workload::outage::{self, is_operated};
 use krake_workload::pods::pods_of;
@@ -29,6 +30,11 @@ impl<'a> Rules<'a> {
         };
         one.state == UnreadyState::Running && (one.ready > 0 || !one.withholds())
             || one.digest.is_some()
+            || self
+                .status
+                .jobs
+                .iter()
+                .any(|job| job.held && title_of(&job.name) == one.name)
             || one.state == UnreadyState::Starting && self.manifests.iter().any(is_in_queue)
     }
 

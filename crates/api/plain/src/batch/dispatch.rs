@@ -20,6 +20,7 @@ use krake_workload::shipped::{has_ended, origin};
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
+use super::barred::Barred;
 use super::width;
 
 /// The Applications without a site that each class of Jobs has.
@@ -141,6 +142,7 @@ impl Child {
             is_deleted: application.view().is_deleted(),
             is_placed: application.app_view().active().next().is_some(),
             is_barred: status["noSiteAdmits"] == true,
+
             site: application
                 .app_view()
                 .active()
@@ -164,13 +166,17 @@ pub struct Plan<'a> {
 }
 
 /// The value of the annotation [`krake_model::keys::SUMMARY`] for these Jobs.
-pub fn summary(jobs: &BTreeMap<&str, &Job>, children: &BTreeMap<&str, &Child>) -> Option<String> {
+pub fn summary(
+    jobs: &BTreeMap<&str, &Job>,
+    children: &BTreeMap<&str, &Child>,
+    barred: &Barred,
+) -> Option<String> {
     let progress = jobs.values().map(|job| job.progress).min()?;
     let troubled = jobs.iter().filter_map(|(name, job)| {
         let trouble = match job.progress {
             Progress::Failed => Trouble::Failed,
             _ if job.is_over => return None,
-            Progress::Waiting if children.get(name)?.is_barred => Trouble::Barred,
+            Progress::Waiting if barred.has(job) => Trouble::Barred,
             _ => children.get(name)?.trouble?,
         };
         Some((trouble, job.turn, name))

@@ -1,6 +1,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use super::barred::Barred;
 use krake_model::keys::WITH_NAMESPACE;
 use krake_model::{Resources, Viewed as _};
 use krake_workload::jobs::Progress;
@@ -376,14 +377,45 @@ fn the_summary_names_a_job_that_no_site_can_run_before_one_that_has_failed() {
             },
             open("a", 0, 2),
         );
-        summary(
-            &[("x", &first), ("y", &second)].into(),
-            &[("y", &barred)].into(),
-        )
-        .unwrap()
+        let (jobs, children) = (
+            [("x", &first), ("y", &second)].into(),
+            [("y", &barred)].into(),
+        );
+        let mut known = Barred::default();
+        known.note(&jobs, &children);
+        summary(&jobs, &children, &known).unwrap()
     };
     assert_eq!(
         [Progress::Running, Progress::Failed].map(of),
         ["Running y barred", "Waiting y barred"]
     );
+}
+
+#[test]
+fn jobs_that_no_site_can_run_go_last_and_take_turns() {
+    let (first, second, like, good) = (
+        open("a", 0, 1),
+        open("a", 0, 2),
+        open("a", 0, 3),
+        open("b", 0, 4),
+    );
+    let jobs = [("1", &first), ("2", &second), ("3", &like), ("4", &good)].into();
+    let refused = |number| Child {
+        is_barred: true,
+        ..child(number, false)
+    };
+    let (mut barred, at) = (Barred::default(), |ms| {
+        krake_model::Timestamp::default().plus_millis(ms)
+    });
+    barred.note(&jobs, &[("1", &refused(1)), ("2", &refused(2))].into());
+    barred.note_yield(&second, at(100_000));
+    barred.note_yield(&first, at(101_000));
+    barred.note(&jobs, &[].into());
+    let mut names = ["1", "2", "3", "4"];
+    names.sort_by_key(|name| barred.rank(jobs[name]));
+    assert_eq!(names, ["4", "3", "2", "1"]);
+    assert!(!barred.keep_from(&good, at(102_000)));
+    assert!(barred.keep_from(&second, at(102_000)) && !barred.keep_from(&second, at(130_000)));
+    barred.note(&jobs, &[("1", &child(1, true))].into());
+    assert!(!barred.has(&first) && barred.has(&second));
 }

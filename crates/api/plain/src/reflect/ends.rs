@@ -15,6 +15,9 @@ use super::{Namespace, Standing, remove};
 use crate::batch::is_apart;
 use crate::derived::job_status;
 
+/// The reason of a Pod that has failed because its site no longer has it.
+pub const NODE_LOST: &str = "NodeLost";
+
 /// Corrects the status that `object` has got from the reports.
 pub(super) fn show(
     object: &mut Value,
@@ -65,7 +68,7 @@ pub(super) fn show(
         .status(kind, &now);
     } else {
         // The record has no result for a Pod.
-        object["status"] = json!({"phase": "Failed", "reason": "NodeLost",
+        object["status"] = json!({"phase": "Failed", "reason": NODE_LOST,
             "message": "it has lost its site, or was removed there; it does not start again"});
     }
 }

@@ -18,7 +18,7 @@ const REASON: &str = "Invalid";
 const PASSING: [&str; 3] = ["denied the request", "denied request", "field is immutable"];
 
 /// Whether a Job has failed in this way. It needs no site and no quota any more.
-pub(crate) fn is_invalid(job: &Value) -> bool {
+pub fn is_invalid(job: &Value) -> bool {
     Placed::of(job).is_some()
         && condition(&job["status"], "Failed").is_some_and(|one| one["reason"] == REASON)
 }

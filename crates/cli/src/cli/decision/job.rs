@@ -16,9 +16,10 @@ pub(super) fn text(app: &AppKey, job: &JobWhy, rest: Option<&str>) -> String {
         at.unwrap_or_default()
     );
     let mut text = paragraph("", &headline);
-    let logs = (job.state == "has failed").then(|| app.command(Action::Logs));
+    let logs = (job.state == "has failed" && !job.has_no_output).then(|| app.command(Action::Logs));
     for (label, line) in [
         ("waits", job.waits.as_ref()),
+        ("cause", job.cause.as_ref()),
         ("placed", Some(&job.placed)),
         ("output", logs.as_ref()),
     ] {

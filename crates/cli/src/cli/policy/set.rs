@@ -5,6 +5,7 @@ use krake_model::Viewed as _;
 use krake_model::command::Action;
 use krake_model::condition::ConditionType;
 use krake_model::jobs::title_of;
+use krake_model::keys::OBJECT;
 use krake_model::keys::{SITE_LABEL, UID_LABEL};
 use krake_model::plain::{APP, app_of_job};
 use krake_model::stakes::DisplacedJob;
@@ -62,7 +63,8 @@ async fn tell_of_bare_pods(session: &Session, target: &Target) {
         .iter()
         .flatten()
         .map(|pod| &pod["metadata"])
-        .filter(|it| it["ownerReferences"].is_null() && it["labels"][UID_LABEL].is_null());
+        .filter(|it| it["ownerReferences"].is_null() && it["labels"][UID_LABEL].is_null())
+        .filter(|it| it["annotations"][OBJECT].is_null());
     let bare = bare.filter_map(|it| {
         let site = it["labels"][SITE_LABEL].as_str()?;
         Some(format!("{} at {site}", it["name"].as_str()?))

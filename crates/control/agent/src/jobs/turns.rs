@@ -21,6 +21,8 @@ pub struct Turns {
     pub rollouts: Rollouts,
     /// The pods that its Jobs have at the backend, by their titles.
     pub widths: BTreeMap<String, Width>,
+    /// How many Jobs of its namespace's other applications run with precedence.
+    pub first_of_others: usize,
     /// The pods that its owner has reserved for each Job which has not started yet.
     granted: BTreeMap<String, u64>,
     /// The digests of the Jobs that have ended, and the titles of those that have failed.
@@ -76,8 +78,8 @@ impl Turns {
         self.widths.get(&title(job)).map_or(0, |width| width.now)
     }
 
-    /// The titles of the Jobs that start or resume only with a ticket.
-    pub(super) fn held(&self, assignment: &Assignment) -> BTreeSet<String> {
+    /// The Jobs that have precedence, and the others that the site may hold.
+    fn by_precedence<'a>(&self, assignment: &'a Assignment) -> [Vec<(&'a Value, JobView<'a>)>; 2] {
         let (all, is_plain) = (&assignment.manifests, assignment.app.is_plain());
         let is_hook = |one: &Value| JobView::job(one).is_some_and(|job| job.settings().is_hook());
         // With workloads or hooks, each revision of an Application is a rollout.
@@ -99,7 +101,20 @@ impl Turns {
                 && !self.has_ended(one)
         });
         first.sort_by_key(|(one, _)| self.pods(one) == 0);
-        held.extend(first.into_iter().skip(OF_ROLLOUT_MAX));
+        let left = OF_ROLLOUT_MAX.saturating_sub(self.first_of_others);
+        held.extend(first.drain(left.min(first.len())..));
+        [first, held]
+    }
+
+    /// How many of its Jobs run with precedence.
+    pub fn running_first(&self, assignment: &Assignment) -> usize {
+        let [first, _] = self.by_precedence(assignment);
+        first.iter().filter(|(one, _)| self.pods(one) > 0).count()
+    }
+
+    /// The titles of the Jobs that start or resume only with a ticket.
+    pub(super) fn held(&self, assignment: &Assignment) -> BTreeSet<String> {
+        let [_, held] = self.by_precedence(assignment);
         // Only the owner of a Job that is placed by itself knows that Job's constraints.
         let is_granted = |one: &Value, job: JobView<'_>| {
             self.granted.contains_key(&title(one))
@@ -199,6 +214,8 @@ mod tests {
             false,
         );
         assert!(!turns.held(&assignment).contains("Job/e"));
+        turns.first_of_others = 1;
+        assert!(turns.held(&assignment).contains("Job/e"));
     }
 
     #[test]

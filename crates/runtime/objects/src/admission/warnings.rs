@@ -15,6 +15,7 @@ use krake_workload::data::Claims;
 use krake_workload::machines::ignored_user_data;
 use krake_workload::priority::{self, Priority};
 use krake_workload::restricted::{self, is_system_class};
+use krake_workload::title;
 use serde_json::{Value, json};
 
 use super::{Checks, Class, definitions, full_names, ingresses, moves, plain, several, traffic};
@@ -41,6 +42,11 @@ impl Checks {
                 warnings = of_write(old, object);
                 if old.is_none_or(|old| old["spec"] != object["spec"]) {
                     of_spec = self.about_sites(old, object).await;
+                    let before = old.map_or(&[][..], |old| old.manifests());
+                    let known = |job: &Value| before.iter().find(|one| title(one) == title(job));
+                    let jobs = object.manifests().iter();
+                    let queues = jobs.filter_map(|job| super::jobs::warning(known(job), job));
+                    of_spec.extend(queues.take(WARNINGS_MAX));
                 }
             }
             Class::Plain => {

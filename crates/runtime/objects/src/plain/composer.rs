@@ -6,6 +6,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use krake_access::quota::is_uncounted;
 use krake_consensus::{Batch, Change, Entry, Expect, Operation};
 use krake_kube_api::store::revision_of;
 use krake_kube_api::{ApiError, Kind};
@@ -331,10 +332,11 @@ impl Composer {
         let yields = is_unplaceable && choice::yield_to_others(&mut contents.objects, old);
         let (objects, before) = (&mut contents.objects, old.manifests());
         let could_fit = |job: &Value| quotas.refusal_of_job(namespace, job).is_none();
-        let wide = match has_quota {
+        let mut wide = match has_quota {
             true => width::lower(objects, before, could_fit),
             false => BTreeMap::new(),
         };
+        wide.retain(|_, job| !is_uncounted(old, job));
         let waits = choice::leave_out(objects, before, most, is_within_quota)
             | width::raise(objects, &wide, before, is_within_quota);
         contents.has_other_jobs |= contents.objects.len() < count;

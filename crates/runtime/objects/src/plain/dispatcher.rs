@@ -18,6 +18,7 @@ use krake_node_catalog::controller::{self, Queue, Reconciler, Requeue};
 use krake_node_catalog::records::{self, APPLICATIONS, OBJECTS, RecordError};
 use krake_node_catalog::{frozen, shares};
 use krake_node_federation::federation::Federation;
+use krake_plain::batch::barred::Barred;
 use krake_plain::batch::child::{self, Inheritance, Shared};
 use krake_plain::batch::dispatch::site_of_pods;
 use krake_plain::batch::dispatch::{Child, Job, WAITING_OF_CLASS, plan, summary};
@@ -62,6 +63,7 @@ struct Known {
     common: (Inheritance, Shared, Vec<Revision>),
     /// The revisions of each Job and of its Application with which these were last compared.
     compared: BTreeMap<String, [Revision; 2]>,
+    barred: Barred,
 }
 
 struct Dispatcher {
@@ -251,10 +253,10 @@ impl Dispatcher {
         // A crowded shard gets no more of this namespace than it needs to work off its Jobs.
         let refusal = shares::refusal(catalog, catalog.group_of(&app_of(namespace)), namespace);
         let jobs = jobs.collect();
-        let summarized = self
-            .summarize(namespace, summary(&jobs, &children), &known.policy)
-            .await;
-        let plan = plan(&jobs, &children, refusal.map_or(WAITING_OF_CLASS, |_| 1));
+        known.barred.note(&jobs, &children);
+        let summary = summary(&jobs, &children, &known.barred);
+        let summarized = self.summarize(namespace, summary, &known.policy).await;
+        let mut plan = plan(&jobs, &children, refusal.map_or(WAITING_OF_CLASS, |_| 1));
         let deletions = join_all(plan.deleted.iter().map(|name| self.delete(namespace, name)));
         if !is_complete {
             deletions.await;
@@ -274,6 +276,14 @@ impl Dispatcher {
             .iter()
             .filter(|(name, now)| known.compared.get(*name) != Some(now) || is_narrow(name));
         let changed = Vec::from_iter(changed.map(|(name, _)| name.clone()));
+        let (barred, has_quota) = (&mut known.barred, self.store.quotas.apply_to(namespace));
+        let is_wanted = has_quota
+            && !barred.is_empty()
+            && (compared.keys().any(|name| is_narrow(name))
+                || self.has_left_out(namespace, |_, _| true));
+        plan.created.sort_by_key(|name| barred.rank(jobs[name]));
+        plan.created
+            .retain(|name| !is_wanted || barred.rank(jobs[name]).is_none());
         let common = (&known.common.0, &known.common.1);
         let mut with_pods = known.common.0.clone();
         with_pods.site = site_of_pods(&children)
@@ -286,7 +296,7 @@ impl Dispatcher {
         );
         let creations = self.create(namespace, &plan.created, (&with_pods, common.1));
         let (deleted, (updated, created)) = tokio::join!(deletions, async {
-            match self.store.quotas.apply_to(namespace) {
+            match has_quota {
                 // A Job that runs narrower gets freed quota before the next one does.
                 true => (updates.await, creations.await),
                 false => tokio::join!(updates, creations),
@@ -300,10 +310,21 @@ impl Dispatcher {
             compared.remove(name);
         }
         known.compared = compared;
+        let blocked = created.as_ref().ok().and_then(|name| jobs.get((*name)?));
+        if is_wanted || blocked.is_some_and(|job| !barred.keep_from(job, now())) {
+            for name in plan.kept.iter().filter(|name| children[*name].is_barred) {
+                // The status follows a new assignment with a delay.
+                let assigned = catalog.assignments(&app_of_job(namespace, name));
+                if assigned.is_ok_and(|all| all.iter().all(|one| one.1.copies.is_empty())) {
+                    self.delete(namespace, name).await?;
+                    barred.note_yield(jobs[name], now());
+                }
+            }
+        }
         deleted
             .into_iter()
             .chain(updated)
-            .chain([created, summarized])
+            .chain([created.map(drop), summarized])
             .collect()
     }
 
@@ -323,22 +344,21 @@ impl Dispatcher {
         Ok(write_application(&self.store, new, Some(&old), None).await?)
     }
 
-    /// Whether a new hook waits for the quota. It gets what is freed before the other Jobs do.
-    fn has_waiting_hook(&self, namespace: &str) -> bool {
-        let mut hooks = jobs::entries(self.catalog(), namespace);
-        hooks.retain(|(key, entry)| {
-            now().millis_since(entry.created.timestamp()) < HOOK_FIRST_MS
-                && matches!(jobs::placed(key, entry), Some(Placed::Stays(Tie::Hook, _)))
+    /// Whether such a Job stays with its namespace, and waits for the quota.
+    fn has_left_out(&self, namespace: &str, is_such: impl Fn(&Tie, &Entry) -> bool) -> bool {
+        let mut tied = jobs::entries(self.catalog(), namespace);
+        tied.retain(|(key, entry)| {
+            matches!(jobs::placed(key, entry), Some(Placed::Stays(tie, _)) if is_such(&tie, entry))
         });
-        let is_left_out = |hook: &Value| {
-            let application = stored::application(self.catalog(), namespace).unwrap_or_default();
-            let mut sent = application.manifests().iter().filter_map(origin);
-            sent.all(|(uid, _)| uid != hook.view().uid())
-        };
-        let hooks = stored::parse(&hooks).unwrap_or_default();
-        hooks
-            .iter()
-            .any(|hook| !has_ended(hook) && is_left_out(hook))
+        let mut tied = stored::parse(&tied).unwrap_or_default();
+        tied.retain(|job| !has_ended(job) && !job.view().is_deleted());
+        if tied.is_empty() {
+            return false;
+        }
+        let application = stored::application(self.catalog(), namespace).unwrap_or_default();
+        let sent = Vec::from_iter(application.manifests().iter().filter_map(origin));
+        tied.iter()
+            .any(|job| sent.iter().all(|(uid, _)| *uid != job.view().uid()))
     }
 
     /// The stored Job, unless it has changed into one that must not start.
@@ -351,28 +371,34 @@ impl Dispatcher {
         (Placed::of(&job) == Some(Placed::Alone) && !Job::of(&job, 0).is_over).then_some(job)
     }
 
-    async fn create(
+    /// Returns the first Job that has to wait for the quota.
+    async fn create<'a>(
         &self,
         namespace: &str,
-        names: &[&str],
+        names: &[&'a str],
         common: (&Inheritance, &Shared),
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<Option<&'a str>> {
         let quotas = &self.store.quotas;
         let write = async |new: Value| write_application(&self.store, new, None, None).await;
         let jobs = names
             .iter()
-            .filter_map(|name| Some((app_of_job(namespace, name), self.job(namespace, name)?)));
+            .filter_map(|name| Some((*name, self.job(namespace, name)?)));
         let (jobs, of) = (Vec::from_iter(jobs), |job: &Value| {
             child::application(job, None, common)
         });
         if !quotas.apply_to(namespace) {
             let written = join_all(jobs.iter().map(|(_, job)| write(of(job)))).await;
-            return Ok(written.into_iter().collect::<Result<(), _>>()?);
+            written.into_iter().collect::<Result<(), _>>()?;
+            return Ok(None);
         }
-        if !jobs.is_empty() && self.has_waiting_hook(namespace) {
-            return Ok(());
+        let goes_first = |tie: &Tie, entry: &Entry| {
+            *tie == Tie::Hook && now().millis_since(entry.created.timestamp()) < HOOK_FIRST_MS
+        };
+        if !jobs.is_empty() && self.has_left_out(namespace, goes_first) {
+            return Ok(None);
         }
-        for (app, job) in jobs {
+        for (name, job) in jobs {
+            let app = app_of_job(namespace, name);
             let fits = |job: &Value| quotas.refusal(&app, &of(job)).is_none();
             let could_fit = |job: &Value| quotas.refusal_of_job(namespace, job).is_none();
             let least = narrowed(&job, width::least(&job, of(&job).manifests(), could_fit));
@@ -380,10 +406,10 @@ impl Dispatcher {
                 write(of(&width::widest(&job, width::of(&least), fits))).await?;
             } else if could_fit(&least) {
                 // Smaller Jobs would otherwise overtake it without end.
-                break;
+                return Ok(Some(name));
             }
         }
-        Ok(())
+        Ok(None)
     }
 
     async fn update(

@@ -35,7 +35,7 @@ use tracing::{debug, warn};
 
 use self::exchange::Asking;
 use self::probe::until_inventory_is_due;
-pub(super) use self::queue::{Answer, QueueState};
+pub(super) use self::queue::{Answer, BEYOND_QUOTA, QueueState};
 use super::CopyKey;
 use super::SiteBackend;
 use super::assignments::Assignments;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use krake_access::quota::is_uncounted;
 use krake_agent::jobs::{Limits, Planner};
 use krake_agent::jobs::{Way, Wish};
 use krake_agent::machine::PAUSE_MIN;
@@ -16,6 +17,7 @@ use krake_model::application::Assignment;
 use krake_model::continuity::UnreadyState;
 use krake_model::decision::Target;
 use krake_model::jobs::{JobState, JobStatus};
+use krake_model::plain::APP;
 use krake_node_catalog::clock::now;
 use krake_node_catalog::level;
 use krake_node_catalog::level::Feature;
@@ -30,7 +32,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use tracing::{info, warn};
 
-use super::capacity::{Answer, Capacity};
+use super::capacity::{Answer, BEYOND_QUOTA, Capacity};
 use super::context::{Context, part};
 use super::outbox::Outbox;
 use super::power::Power;
@@ -56,6 +58,17 @@ pub(crate) fn account_named(name: &str) -> AppUid {
     AppUid::new(uuid::Uuid::from_bytes(std::array::from_fn(|at| {
         hash.as_bytes()[at]
     })))
+}
+
+/// Notes in the status of a held Job what the queue has answered.
+fn explain(job: &mut JobStatus, answer: Option<&Answer>, is_plain: bool) {
+    (job.cause, job.barred) = match answer {
+        Some(Answer::Never(why)) => (Some(why.clone()), true),
+        Some(Answer::Waits(what)) => (Some((*what).to_owned()), false),
+        _ => (None, false),
+    };
+    // The next revision of an Application could start a larger Job under this name.
+    job.uncounted = is_plain && (job.barred || answer == Some(&BEYOND_QUOTA));
 }
 
 part! {
@@ -161,7 +174,11 @@ impl Jobs {
                     .iter()
                     .filter(|wish| !answers.contains_key(&*wish.name)),
             );
-            let given = self.capacity.take_turns(backend, assignment, &asked).await;
+            let has_quota = self.counting_again(run);
+            let given = self
+                .capacity
+                .take_turns(backend, assignment, &asked, has_quota)
+                .await;
             answers.extend(asked.iter().map(|wish| &*wish.name).zip(given));
         }
         let (starting, mut all) = plan(&mut |job, _| {
@@ -170,11 +187,7 @@ impl Jobs {
                 .is_none_or(|it| matches!(it, Answer::Go(_)))
         });
         for job in all.iter_mut().filter(|job| job.held) {
-            (job.cause, job.barred) = match answers.get(&*job.name) {
-                Some(Answer::Never(why)) => (Some(why.clone()), true),
-                Some(Answer::Waits(what)) => (Some((*what).to_owned()), false),
-                _ => (None, false),
-            };
+            explain(job, answers.get(&*job.name), assignment.app.name == APP);
         }
         let mut pauses = Vec::new();
         for job in &starting {
@@ -256,6 +269,36 @@ impl Jobs {
             .then(|| entry.modified.timestamp())
     }
 
+    fn quotas(&self) -> &Quotas {
+        self.quotas
+            .get_or_init(|| Quotas::new(self.context.federation.catalog.clone()))
+    }
+
+    /// Says for one Job after the other whether it has quota. Only those that were barred may lack it.
+    fn counting_again(&self, run: &Run) -> impl FnMut(&Wish) -> bool {
+        let (federation, app) = (&self.context.federation, &run.assignment.app);
+        let has_some = run.jobs.shown.iter().any(|job| job.uncounted);
+        let read = || federation.application(app, |one| one.application().ok()?.cloned());
+        let mut stored = has_some.then(read).flatten();
+        move |wish| {
+            let Some(old) = stored.as_mut().filter(|old| is_uncounted(old, &wish.job)) else {
+                return true;
+            };
+            let mut new = old.clone();
+            if let Some(jobs) = new["status"]["jobs"].as_array_mut() {
+                jobs.retain(|job| job["name"] != wish.name);
+            }
+            let fits = self
+                .quotas()
+                .refusal_of_change(app, Some(old), &new)
+                .is_none();
+            if fits {
+                *old = new;
+            }
+            fits
+        }
+    }
+
     /// Why a Job gets no ticket: its own constraints exclude this site, or its quota is used up.
     fn objection<'a>(
         &self,
@@ -270,12 +313,8 @@ impl Jobs {
             stored["status"]["daemonPods"][cron] = 0.into();
             let alone = stored.clone();
             stored["status"]["daemonPods"][cron] = (wish.wants * (others + 1)).into();
-            let quotas = self
-                .quotas
-                .get_or_init(|| Quotas::new(federation.catalog.clone()));
-            return quotas
-                .refusal_of_change(app, Some(&alone), &stored)
-                .map(|_| Answer::Waits("the quota of its namespace"));
+            let refusal = self.quotas().refusal_of_change(app, Some(&alone), &stored);
+            return refusal.map(|_| BEYOND_QUOTA);
         }
         let require = JobSettings::of(&wish.job).require().into_iter();
         require

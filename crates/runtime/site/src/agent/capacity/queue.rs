@@ -21,8 +21,8 @@ use tracing::debug;
 
 pub(super) use self::calls::LocalOwner;
 use self::residents::Residents;
-pub(crate) use self::tied::Answer;
 pub(super) use self::tied::Tied;
+pub(crate) use self::tied::{Answer, BEYOND_QUOTA};
 use super::Capacity;
 use super::exchange::Asking;
 use crate::agent::SiteBackend;

@@ -37,6 +37,8 @@ const NEVER_FOR: Duration = Duration::from_secs(30);
 #[derive(Default)]
 pub(crate) struct Tied {
     pub(crate) turns: Turns,
+    /// Its namespace, and the number of its Jobs that run with precedence.
+    first: (String, usize),
     tickets: BTreeSet<AppUid>,
     /// The Jobs that may still have a promise, with their manifests.
     started: BTreeMap<AppUid, Value>,
@@ -70,6 +72,8 @@ impl Answer {
 }
 
 const QUEUED: Answer = Answer::Waits("its turn in the queue");
+/// The answer to a Job that needs more of its quota than is left.
+pub(crate) const BEYOND_QUOTA: Answer = Answer::Waits("the quota of its namespace");
 
 /// The ticket for a Job with so many pods.
 fn waiter(assignment: &Assignment, wish: &Wish, pods: u64) -> Waiter {
@@ -184,22 +188,47 @@ impl Capacity {
             };
             (!is_plain && observed.is_none()).then(|| Arc::new(least()))
         });
-        let mut over = Vec::new();
-        self.with_tied(assignment, |Tied { turns, started, .. }| {
-            match observed {
-                Some(observed) => turns.observe(observed, promise.is_some()),
-                None => turns.arrive(promise.as_deref(), |job| self.power.could_take(job)),
-            }
-            let is_over = |_: &AppUid, job: &mut Value| {
-                turns.has_ended(job) || !assignment.manifests.contains(job)
-            };
-            over.extend(started.extract_if(.., is_over).map(|(uid, _)| uid));
-        });
+        let (mut over, taken) = (Vec::new(), self.first_of_others(assignment));
+        self.with_tied(
+            assignment,
+            |Tied {
+                 turns,
+                 started,
+                 first,
+                 ..
+             }| {
+                match observed {
+                    Some(observed) => turns.observe(observed, promise.is_some()),
+                    None => turns.arrive(promise.as_deref(), |job| self.power.could_take(job)),
+                }
+                turns.first_of_others = taken;
+                *first = (
+                    assignment.app.namespace.clone(),
+                    turns.running_first(assignment),
+                );
+                let is_over = |_: &AppUid, job: &mut Value| {
+                    turns.has_ended(job) || !assignment.manifests.contains(job)
+                };
+                over.extend(started.extract_if(.., is_over).map(|(uid, _)| uid));
+            },
+        );
         if !over.is_empty() {
             over.iter()
                 .for_each(|uid| backend.reservations.lock().release(uid));
             backend.queue.wake.notify_one();
         }
+    }
+
+    /// How many Jobs of the other applications of a namespace run with precedence.
+    fn first_of_others(&self, assignment: &Assignment) -> usize {
+        if assignment.app.is_job() {
+            return 0;
+        }
+        let all = self.turns.lock();
+        let others = all.iter().filter(|(key, tied)| {
+            key.0 != assignment.uid && tied.first.0 == assignment.app.namespace
+        });
+        others.map(|(_, tied)| tied.first.1).sum()
     }
 
     /// Gives up the tickets of a copy.
@@ -344,11 +373,13 @@ impl Capacity {
     }
 
     /// Answers the wishes of a copy in their order, and gives up the tickets of all its other Jobs.
+    /// `has_quota` is asked about each Job that could start here, before it keeps a ticket.
     pub(crate) async fn take_turns(
         &self,
         backend: &SiteBackend,
         assignment: &Assignment,
         wishes: &[&Wish],
+        mut has_quota: impl FnMut(&Wish) -> bool + Send,
     ) -> Vec<Answer> {
         let (mut answers, mut tickets, mut has_new) = (Vec::new(), BTreeSet::new(), false);
         let mut alike = BTreeMap::<_, usize>::new();
@@ -373,15 +404,25 @@ impl Capacity {
                         match tickets.len() < TICKETS_MAX.0 && *class < TICKETS_MAX.1 {
                             true => self.queue_up(backend, assignment, wish).await,
                             false => {
-                                answers.push(QUEUED);
+                                answers.push(if has_quota(wish) {
+                                    QUEUED
+                                } else {
+                                    BEYOND_QUOTA
+                                });
                                 continue;
                             }
                         };
-                    if !matches!(answer, Answer::Never(_)) {
-                        tickets.insert(id_of(assignment.uid, &wish.name));
+                    let uid = id_of(assignment.uid, &wish.name);
+                    if matches!(answer, Answer::Never(_)) {
+                        answer
+                    } else if has_quota(wish) {
+                        tickets.insert(uid);
                         (*class, has_new) = (*class + 1, has_new || is_new);
+                        answer
+                    } else {
+                        backend.with_queue(|queue, promises| queue.remove(&uid, promises));
+                        BEYOND_QUOTA
                     }
-                    answer
                 }
             };
             answers.push(answer);

@@ -144,6 +144,11 @@ keys! {
             that counts as a Job",
         SITE("krake.dev/site", "plain Job", Reserved(Annotation)):
             "the site that runs it, or has run it; stored, but not shown",
+        SITES("krake.dev/sites", "plain Job", Krake(Annotation)):
+            "all sites that keep pods of it, with commas; stored, but not shown",
+        // A list has such a Job only if it selects by this label, or by its name.
+        PART("krake.dev/part", "plain Job, and its pods", Krake(LabelAndAnnotation)):
+            "it is a part of an array: its identity; its indexes",
         // If a Job has failed, its name follows.
         SUMMARY("krake.dev/jobs", "the Application `objects`", Krake(Annotation)):
             "the state of the Jobs that are placed by themselves",

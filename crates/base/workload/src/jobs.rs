@@ -1,6 +1,7 @@
 //! Jobs: objects that run to an end.
 
 mod ended;
+pub mod indexes;
 pub mod peers;
 mod progress;
 mod schedule;

@@ -254,6 +254,7 @@ fn explain_run(run: JobStatus, is_moving: bool) -> JobWhy {
         waits,
         cause: None,
         has_no_output: false,
+        array: None,
     }
 }
 
@@ -396,7 +397,7 @@ pub(super) fn explain(parts: &ApiParts, app: &AppKey) -> Option<(JobWhy, Option<
             let (waits, more) = turn(parts, app, (&job, &own));
             (Some(waits), more)
         }
-        Some(Placed::Alone | Placed::Undecided) => (None, None),
+        Some(Placed::Alone | Placed::Split | Placed::Undecided) => (None, None),
         Some(Placed::Stays(..)) if sent.is_none() => {
             (Some(left_out(parts, &application, &job)), None)
         }
@@ -433,6 +434,7 @@ pub(super) fn explain(parts: &ApiParts, app: &AppKey) -> Option<(JobWhy, Option<
             waits,
             cause,
             has_no_output: job["status"]["reason"] == NODE_LOST || is_invalid(&job),
+            array: None,
         },
         more,
     ))

@@ -3,6 +3,7 @@
 use krake_model::Timestamp;
 use krake_model::application::CopyStatus;
 use krake_model::decision::{DecisionRecord, Outcome};
+use krake_model::jobs::ArrayProgress;
 use krake_model::jobs::JobStatus;
 use serde::{Deserialize, Serialize};
 
@@ -63,6 +64,9 @@ pub struct JobWhy {
         skip_serializing_if = "std::ops::Not::not"
     )]
     pub has_no_output: bool,
+    /// The progress of an Indexed Job.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub array: Option<ArrayProgress>,
 }
 
 /// The answer of `/v1/plan`.

@@ -75,6 +75,8 @@ pub enum Placed {
     Undecided,
     /// It gets an Application of its own.
     Alone,
+    /// Its [parts](array) are placed by themselves.
+    Split,
     /// It runs with its namespace. The text is the subject of the tie, or empty.
     Stays(Tie, String),
 }
@@ -85,6 +87,7 @@ impl Placed {
         match note.split_once(' ').unwrap_or((note, "")) {
             ("undecided", _) => Some(Self::Undecided),
             ("alone", _) => Some(Self::Alone),
+            ("split", _) => Some(Self::Split),
             (code, subject) => {
                 let (tie, ..) = TIES.iter().find(|tie| tie.1 == code)?;
                 Some(Self::Stays(*tie, subject.to_owned()))
@@ -112,6 +115,9 @@ impl Placed {
         match self {
             Self::Undecided => "not yet; more objects of the namespace may still arrive".to_owned(),
             Self::Alone => "by itself, because nothing ties it to its namespace's site".to_owned(),
+            Self::Split => {
+                "in parts, each by itself, because its indexes do not need each other".to_owned()
+            }
             Self::Stays(tie, subject) => {
                 let text = TIES
                     .iter()
@@ -131,6 +137,7 @@ impl fmt::Display for Placed {
         match self {
             Self::Undecided => f.write_str("undecided"),
             Self::Alone => f.write_str("alone"),
+            Self::Split => f.write_str("split"),
             Self::Stays(tie, subject) => {
                 let code = TIES
                     .iter()

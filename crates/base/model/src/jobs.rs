@@ -144,6 +144,34 @@ pub enum JobState {
     Ended,
 }
 
+/// How far an Indexed Job is, in numbers of indexes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ArrayProgress {
+    /// All its indexes.
+    pub total: u64,
+    /// Those that have succeeded.
+    pub done: u64,
+    /// Those that have failed permanently.
+    pub failed: u64,
+    /// Those that run now.
+    pub running: u64,
+    /// The sites that run some, or have run some.
+    pub sites: Vec<ArraySite>,
+    /// When it ends at its present rate.
+    pub ends: Option<Timestamp>,
+}
+
+/// The indexes of an Indexed Job at one site.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ArraySite {
+    /// The name of the site.
+    pub site: String,
+    /// Those that run now.
+    pub running: u64,
+    /// Those that have succeeded.
+    pub done: u64,
+}
+
 /// A Job that may wait, or such a run of a CronJob.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]

@@ -75,6 +75,8 @@ pub struct Run {
     pub namespace: String,
     /// The name of its Job.
     pub name: String,
+    /// Its index, if its Job is Indexed.
+    pub index: Option<u64>,
     /// Its site.
     pub site: String,
     /// Its Kubernetes node.
@@ -101,6 +103,8 @@ fn note(all: &mut BTreeMap<String, Run>, site: &str, event: &str) -> Option<()> 
     let run = all.entry(text("/metadata/uid")?).or_insert(Run {
         namespace: text("/metadata/labels/team")?,
         name: text("/metadata/labels/work")?,
+        index: text("/metadata/labels/batch.kubernetes.io~1job-completion-index")
+            .and_then(|index| index.parse().ok()),
         site: site.to_owned(),
         machine: text("/spec/nodeName")?,
         start: now,

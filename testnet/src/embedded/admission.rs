@@ -297,6 +297,12 @@ impl Admission for Checks {
         }
         if subresource.is_empty() && super::kinds::is_builtin_group(&kind.group) {
             self.check_kind(kind, old, object).await?;
+        } else if kind.kind == "Job"
+            && object["status"]["failedIndexes"].is_string()
+            && object["spec"]["backoffLimitPerIndex"].is_null()
+        {
+            let why = "Invalid value: cannot set non-null failedIndexes when backoffLimitPerIndex is null";
+            return Err(invalid(kind, object, "status.failedIndexes", why));
         }
         Ok(())
     }

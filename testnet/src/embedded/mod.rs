@@ -19,6 +19,7 @@
 //! | `testnet.krake.dev/listens: "8080"` | gateways can connect only to that port |
 //! | `testnet.krake.dev/run-for: 20s` | a job's pods end after that time |
 //! | `testnet.krake.dev/fail: CrashLoopBackOff` | never ready, for this reason; a job's pods fail |
+//! | `testnet.krake.dev/fail-indexes: "3,7-9"` | the pods of these indexes fail |
 
 mod admission;
 mod controller;

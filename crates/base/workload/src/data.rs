@@ -106,6 +106,24 @@ pub fn mounted_by(pod: &Value) -> impl Iterator<Item = &str> {
     volumes.filter_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str())
 }
 
+/// The sources of volumes that are the same at every site.
+const PORTABLE: [&str; 8] = [
+    "configMap",
+    "downwardAPI",
+    "emptyDir",
+    "ephemeral",
+    "image",
+    "name",
+    "projected",
+    "secret",
+];
+
+/// Whether a volume of a pod has data that exists only at one site.
+pub fn is_local(volume: &Value) -> bool {
+    let mut sources = volume.as_object().into_iter().flatten();
+    sources.any(|(key, _)| !PORTABLE.contains(&key.as_str()))
+}
+
 impl Claims {
     /// Reads manifests.
     pub fn of(manifests: &[Value]) -> Self {

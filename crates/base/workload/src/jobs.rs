@@ -5,6 +5,7 @@ pub mod indexes;
 pub mod peers;
 mod progress;
 mod schedule;
+pub mod skipping;
 mod templates;
 mod timing;
 mod view;

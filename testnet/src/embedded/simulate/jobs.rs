@@ -1,17 +1,102 @@
 //! `Job`: runs pods until enough of them have succeeded.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use krake_workload::jobs::indexes::Indexes;
+use krake_workload::jobs::skipping::Finished;
 use serde_json::{Value, json};
 
 use super::super::object::{
-    Key, annotation, is_dying, is_true, name, namespace, next_condition, number, text, uid,
+    Key, annotation, is_dying, is_true, list, name, namespace, next_condition, number, text, uid,
 };
 use super::super::view::View;
-use super::pods::RUN_FOR_ANNOTATION;
+use super::pods::{FAIL_ANNOTATION, RUN_FOR_ANNOTATION};
 use super::sets::{counts, create, pod_key};
 use super::{Clock, Outcome, Write, pod_of, pods, with_status};
+
+/// Annotation with the indexes whose pods fail.
+const FAIL_INDEXES_ANNOTATION: &str = "testnet.krake.dev/fail-indexes";
+/// The label and the annotation with a pod's index.
+const INDEX: &str = "batch.kubernetes.io/job-completion-index";
+
+fn index_of(pod: &Value) -> Option<u64> {
+    annotation(pod, INDEX)?.parse().ok()
+}
+
+fn set_of(indexes: impl Iterator<Item = u64>) -> Indexes {
+    indexes.map(|index| index..index + 1).collect()
+}
+
+/// The indexes that get no further pod: those of the status, and those that the pods add.
+fn finished(job: &Value, pods: &[&Arc<Value>]) -> Finished {
+    let in_phase = |phase: &'static str| {
+        let pods = pods
+            .iter()
+            .filter(move |pod| pod["status"]["phase"] == phase);
+        pods.filter_map(|pod| index_of(pod))
+    };
+    let mut failures = BTreeMap::<u64, u64>::new();
+    in_phase("Failed").for_each(|index| *failures.entry(index).or_default() += 1);
+    let limit = job["spec"]["backoffLimitPerIndex"].as_u64();
+    failures.retain(|_, count| limit.is_some_and(|limit| *count > limit));
+    let of_pods = Finished {
+        completed: set_of(in_phase("Succeeded")),
+        failed: set_of(failures.into_keys()),
+    };
+    of_pods.with(job)
+}
+
+/// Whether these indexes meet a rule of the Job's `successPolicy`.
+fn meets_policy(job: &Value, completed: &Indexes) -> bool {
+    list(job, "/spec/successPolicy/rules").iter().any(|rule| {
+        let named = rule.get("succeededIndexes");
+        let named = named.map_or_else(|| Indexes::all(job), Indexes::of);
+        (&named & completed).len() >= rule["succeededCount"].as_u64().unwrap_or(named.len())
+    })
+}
+
+/// The condition that ends a Job now, with its reason and its message.
+fn end_of(
+    job: &Value,
+    finished: &Finished,
+    (left, failed, is_late): (i64, i64, bool),
+) -> Option<[&'static str; 3]> {
+    let per_index = number(job, "/spec/backoffLimitPerIndex");
+    let limit = number(job, "/spec/backoffLimit").unwrap_or(per_index.map_or(6, |_| i64::MAX));
+    let most = job["spec"]["maxFailedIndexes"].as_u64().unwrap_or(u64::MAX);
+    Some(
+        if left <= 0 && finished.failed.is_empty() && !meets_policy(job, &finished.completed) {
+            [
+                "Complete",
+                "CompletionsReached",
+                "Reached expected number of succeeded pods",
+            ]
+        } else if failed > limit {
+            [
+                "Failed",
+                "BackoffLimitExceeded",
+                "Job has reached the specified backoff limit",
+            ]
+        } else if is_late {
+            [
+                "Failed",
+                "DeadlineExceeded",
+                "Job was active longer than specified deadline",
+            ]
+        } else if finished.failed.len() > most {
+            let message = "Job has exceeded the specified maximal number of failed indexes";
+            ["Failed", "MaxFailedIndexesExceeded", message]
+        } else if left <= 0 && !finished.failed.is_empty() {
+            ["Failed", "FailedIndexes", "Job has failed indexes"]
+        } else if meets_policy(job, &finished.completed) {
+            ["Complete", "SuccessPolicy", "Matched rules"]
+        } else {
+            return None;
+        },
+    )
+}
 
 /// One step of a `Job`.
 pub(crate) fn step(view: &View, key: &Key, job: &Arc<Value>, clock: &Clock) -> Outcome {
@@ -24,46 +109,54 @@ pub(crate) fn step(view: &View, key: &Key, job: &Arc<Value>, clock: &Clock) -> O
             .filter(|pod| text(pod, "/status/phase") == phase)
             .count() as i64
     };
-    let (succeeded, failed) = (count("Succeeded"), count("Failed"));
-    let active: Vec<&&Arc<Value>> = pods
-        .iter()
-        .filter(|pod| !is_dying(pod) && !pods::is_finished(pod))
-        .collect();
-    let parallel = number(job, "/spec/parallelism").unwrap_or(1).max(0);
+    let (is_indexed, finished) = (
+        job["spec"]["completionMode"] == "Indexed",
+        finished(job, &pods),
+    );
+    let succeeded = match is_indexed {
+        true => finished.completed.len() as i64,
+        false => count("Succeeded"),
+    };
+    let open = pods.iter().copied().filter(|pod| !pods::is_finished(pod));
+    let (dying, mut active): (Vec<_>, Vec<_>) = open.partition(|pod| is_dying(pod));
     let left = match number(job, "/spec/completions") {
-        Some(wanted) => wanted - succeeded,
+        Some(wanted) => wanted - succeeded - finished.failed.len() as i64,
         // Without `completions`, no pod starts after the first success, and the others finish.
         None if succeeded > 0 => active.len() as i64,
         None => i64::MAX,
     };
-    let limit = number(job, "/spec/backoffLimit").unwrap_or(6);
     let suspended = job["spec"]["suspend"].as_bool() == Some(true);
-    let done = left <= 0;
-    let broken = failed > limit;
     let deadline = deadline(job, clock).filter(|_| !suspended);
     let late = deadline.is_some_and(|deadline| clock.now >= deadline);
-    let mut writes = Vec::new();
-    let running = if done || broken || late || suspended {
-        writes.extend(active.iter().map(|pod| Write::delete(&pod_key(pod), pod)));
-        0
-    } else {
-        let target = parallel.min(left);
-        let surplus = active.iter().skip(usize::try_from(target).unwrap_or(0));
-        writes.extend(surplus.map(|pod| Write::delete(&pod_key(pod), pod)));
-        let missing = (target - active.len() as i64).max(0);
-        if view.is_open(namespace(job)) {
-            let pod = new_pod(job);
-            writes.extend((0..missing).filter_map(|_| create(view, job, pod.clone())));
-        }
-        active.len() as i64
+    let end = end_of(job, &finished, (left, count("Failed"), late));
+    let target = match end.is_some() || suspended {
+        true => 0,
+        false => number(job, "/spec/parallelism").unwrap_or(1).min(left),
     };
-    let ready = active.iter().filter(|pod| is_true(pod, "Ready")).count() as i64;
+    let target = usize::try_from(target).unwrap_or(0);
+    let unfinished = &(&Indexes::all(job) - &finished.completed) - &finished.failed;
+    let is_needless = |pod: &mut &Arc<Value>| {
+        is_indexed && index_of(pod).is_none_or(|index| !unfinished.contains(index))
+    };
+    let mut surplus = Vec::from_iter(active.extract_if(.., is_needless));
+    surplus.extend(active.drain(target.min(active.len())..));
+    let mut writes = Vec::from_iter(surplus.iter().map(|pod| Write::delete(&pod_key(pod), pod)));
+    if view.is_open(namespace(job)) {
+        let free = &unfinished - &set_of(active.iter().filter_map(|pod| index_of(pod)));
+        let mut free = free.iter();
+        let new = (active.len()..target).map(|_| new_pod(job, free.next()));
+        writes.extend(new.filter_map(|pod| create(view, job, pod)));
+    }
+    let ready = active.iter().filter(|pod| is_true(pod, "Ready")).count();
+    let terminating = end.map_or(dying.len() + surplus.len(), |_| 0);
     let mut status = counts(&[
-        ("active", running),
-        ("ready", ready.min(running)),
+        ("active", active.len() as i64),
+        ("ready", ready as i64),
+        ("terminating", terminating as i64),
         ("succeeded", succeeded),
-        ("failed", failed),
+        ("failed", count("Failed")),
     ]);
+    finished.write(&mut status);
     let started = text(job, "/status/startTime");
     if !suspended {
         status["startTime"] = if started.is_empty() {
@@ -73,34 +166,13 @@ pub(crate) fn step(view: &View, key: &Key, job: &Arc<Value>, clock: &Clock) -> O
         }
         .into();
     }
-    let condition = |kind: &str, reason: &str, message: &str| {
-        json!([next_condition(
-            job,
-            kind,
-            true,
-            reason,
-            message,
-            &clock.text
-        )])
-    };
-    if done {
-        status["completionTime"] = clock.text.clone().into();
-        status["conditions"] = condition(
-            "Complete",
-            "CompletionsReached",
-            "Reached expected number of succeeded pods",
-        );
-    } else if broken {
-        status["conditions"] = condition(
-            "Failed",
-            "BackoffLimitExceeded",
-            "Job has reached the specified backoff limit",
-        );
-    } else if late {
-        let message = "Job was active longer than specified deadline";
-        status["conditions"] = condition("Failed", "DeadlineExceeded", message);
-    } else if suspended {
-        status["conditions"] = condition("Suspended", "JobSuspended", "Job suspended");
+    let suspension = suspended.then_some(["Suspended", "JobSuspended", "Job suspended"]);
+    if let Some([kind, reason, message]) = end.or(suspension) {
+        let condition = next_condition(job, kind, true, reason, message, &clock.text);
+        status["conditions"] = json!([condition]);
+        if kind == "Complete" {
+            status["completionTime"] = clock.text.clone().into();
+        }
     }
     let mut outcome = with_status(key, job, status);
     outcome.writes.extend(writes);
@@ -115,21 +187,50 @@ fn deadline(job: &Value, clock: &Clock) -> Option<jiff::Timestamp> {
     Some(clock.after(started, Duration::from_secs(seconds)))
 }
 
-fn new_pod(job: &Value) -> Value {
+fn new_pod(job: &Value, index: Option<u64>) -> Value {
     let template = job.pointer("/spec/template").cloned().unwrap_or_default();
     let labels = [
         ("batch.kubernetes.io/job-name", name(job)),
         ("batch.kubernetes.io/controller-uid", uid(job)),
         ("job-name", name(job)),
     ];
-    let mut pod = pod_of(job, &template, &labels);
+    let is_manual = job["spec"]["manualSelector"] == true;
+    let mut pod = pod_of(job, &template, if is_manual { &[] } else { &labels });
     pod["metadata"]["generateName"] = format!("{}-", name(job)).into();
     if let Some(time) =
         annotation(&template, RUN_FOR_ANNOTATION).or(annotation(job, RUN_FOR_ANNOTATION))
     {
         pod["metadata"]["annotations"][RUN_FOR_ANNOTATION] = time.into();
     }
+    if let Some(index) = index {
+        give_index(&mut pod, job, index);
+    }
     pod
+}
+
+fn give_index(pod: &mut Value, job: &Value, index: u64) {
+    let failing =
+        annotation(pod, FAIL_INDEXES_ANNOTATION).or(annotation(job, FAIL_INDEXES_ANNOTATION));
+    if Indexes::read(failing.unwrap_or_default()).contains(index) {
+        pod["metadata"]["annotations"][FAIL_ANNOTATION] = "Error".into();
+    }
+    let host = format!("{}-{index}", name(job));
+    pod["metadata"]["generateName"] = format!("{host}-").into();
+    pod["spec"]["hostname"] = host.into();
+    for part in ["labels", "annotations"] {
+        pod["metadata"][part][INDEX] = index.to_string().into();
+    }
+    let variable = json!({"name": "JOB_COMPLETION_INDEX", "valueFrom":
+        {"fieldRef": {"apiVersion": "v1", "fieldPath": format!("metadata.labels['{INDEX}']")}}});
+    for part in ["/spec/initContainers", "/spec/containers"] {
+        let containers = pod.pointer_mut(part).and_then(Value::as_array_mut);
+        for container in containers.into_iter().flatten() {
+            let env = list(container, "/env");
+            if env.iter().all(|own| own["name"] != variable["name"]) {
+                container["env"] = [env, std::slice::from_ref(&variable)].concat().into();
+            }
+        }
+    }
 }
 
 /// Deletes a finished job after its TTL.
@@ -156,7 +257,6 @@ fn expire(key: &Key, job: &Arc<Value>, clock: &Clock) -> Outcome {
 
 #[cfg(test)]
 mod tests {
-    use super::super::pods::FAIL_ANNOTATION;
     use super::super::tests::{World, template};
     use super::*;
 
@@ -282,5 +382,59 @@ mod tests {
         }));
         times.sort_unstable();
         assert_eq!(times, [[0, 20], [20, 40]]);
+    }
+
+    /// Runs six indexes, of which the status has some from the start. Returns the reason of the end,
+    /// the completed indexes, the failed ones, and the index of each pod.
+    fn indexed(skipped: &str, failing: &str, mut more: Value) -> String {
+        let mut world = World::new("8", 20);
+        (more["completionMode"], more["completions"]) = ("Indexed".into(), 6.into());
+        (more["suspend"], more["backoffLimit"]) = (true.into(), 4.into());
+        let job = job(json!({FAIL_INDEXES_ANNOTATION: failing}), more);
+        let key = world.create("batch", "jobs", job);
+        world.edit(&key, |job| {
+            job["status"]["completedIndexes"] = skipped.into()
+        });
+        world.run_quietly();
+        world.edit(&key, |job| job["spec"]["suspend"] = false.into());
+        world.run_quietly();
+        let mut pods = Vec::from_iter(world.pods().iter().map(|pod| {
+            let index = index_of(pod).unwrap();
+            assert!(name(pod).starts_with(&format!("job-{index}-")), "{pod}");
+            index
+        }));
+        pods.sort_unstable();
+        let status = &world.object(&key)["status"];
+        let [reason, completed, failed] = [
+            "/conditions/0/reason",
+            "/completedIndexes",
+            "/failedIndexes",
+        ]
+        .map(|at| text(status, at));
+        format!("{reason} {completed}/{failed} {pods:?}")
+    }
+
+    #[test]
+    fn an_indexed_job_runs_the_indexes_that_its_status_lacks_until_a_policy_ends_it() {
+        let policy = json!({"rules": [{"succeededIndexes": "1-4", "succeededCount": 2}]});
+        let runs = [
+            indexed("0,2-4", "", json!({"parallelism": 4})),
+            indexed("", "1", json!({})),
+            indexed("4", "1,3", json!({"backoffLimitPerIndex": 1})),
+            indexed(
+                "",
+                "1,3",
+                json!({"backoffLimitPerIndex": 0, "maxFailedIndexes": 1}),
+            ),
+            indexed("", "", json!({"successPolicy": policy})),
+        ];
+        let expected = [
+            "CompletionsReached 0-5/ [1, 5]",
+            "BackoffLimitExceeded 0/ [0, 1, 1, 1, 1, 1]",
+            "FailedIndexes 0,2,4,5/1,3 [0, 1, 1, 2, 3, 3, 5]",
+            "MaxFailedIndexesExceeded 0,2/1,3 [0, 1, 2, 3]",
+            "SuccessPolicy 0-2/ [0, 1, 2]",
+        ];
+        assert_eq!(runs, expected);
     }
 }

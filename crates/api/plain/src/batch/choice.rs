@@ -6,7 +6,7 @@ use krake_model::application::FailoverMode;
 use krake_model::keys::WITH_NAMESPACE;
 use krake_model::{AppView, Resources, Viewed as _};
 use krake_workload::custom::{group_of, is_optional, qualified_kind};
-use krake_workload::data::mounted_by;
+use krake_workload::data::{is_local, mounted_by};
 use krake_workload::hooks::HOOK;
 use krake_workload::jobs::JobKind;
 use krake_workload::jobs::JobSettings;
@@ -29,17 +29,6 @@ use super::{Placed, Tie, USED_BYTES_MAX, uses};
 use crate::bundle;
 use crate::compose::starts_namespace;
 
-/// The sources of volumes that are the same at every site.
-const PORTABLE: [&str; 8] = [
-    "configMap",
-    "downwardAPI",
-    "emptyDir",
-    "ephemeral",
-    "image",
-    "name",
-    "projected",
-    "secret",
-];
 /// How many Jobs a quota may refuse before the rest is not tried. Each try reads all manifests.
 const REFUSALS_MAX: usize = 3;
 
@@ -52,10 +41,6 @@ pub fn first(job: &Value) -> Placed {
     let (metadata, templates) = (&job["metadata"], all_pods(job).unwrap_or_default());
     let pods = || templates.iter().map(|pods| &pods.template["spec"]);
     let annotations = &metadata["annotations"];
-    let is_local = |volume: &&Value| {
-        let mut sources = volume.as_object().into_iter().flatten();
-        sources.any(|(key, _)| !PORTABLE.contains(&key.as_str()))
-    };
     let mut owners = list(metadata, "ownerReferences").iter();
     if JobSettings::of(job).is_with_namespace() {
         stays(Tie::Annotation, WITH_NAMESPACE)
@@ -74,7 +59,10 @@ pub fn first(job: &Value) -> Placed {
         stays(Tie::Cluster, "")
     } else if let Some(claim) = pods().flat_map(mounted_by).next() {
         stays(Tie::Claim, claim)
-    } else if let Some(volume) = pods().flat_map(|pod| list(pod, "volumes")).find(is_local) {
+    } else if let Some(volume) = pods()
+        .flat_map(|pod| list(pod, "volumes"))
+        .find(|one| is_local(one))
+    {
         stays(Tie::Storage, volume["name"].as_str().unwrap_or_default())
     } else if pods().any(|pod| {
         pod["nodeName"]

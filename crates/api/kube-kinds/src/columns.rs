@@ -346,7 +346,9 @@ pub(crate) fn job() -> Vec<Column> {
             None if job["spec"]["suspend"] == true && !is_queued => "Suspended",
             // Its site has stopped it.
             None if is_true(job, "Suspended") => "Waiting",
-            None if has("/status/ready") || has("/status/succeeded") => "Running",
+            None if has("/status/ready") || has("/status/succeeded") && has("/status/active") => {
+                "Running"
+            }
             None => "Waiting",
         };
         word.into()

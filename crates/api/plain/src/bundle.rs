@@ -7,7 +7,7 @@ use krake_workload::shipped::{has_ended, is_protected, manifest_of, origin};
 use serde_json::Value;
 
 use crate::batch::is_apart;
-use crate::reflect::is_invalid;
+use crate::reflect::{is_invalid, is_overdue};
 
 /// The most bytes of the manifests of a namespace. An Application may have more, which leaves room
 /// for roles, and for writes that several nodes accept at the same time.
@@ -27,6 +27,7 @@ pub fn is_sent(object: &Value) -> bool {
         && object.view().kind() != ("", krake_model::plain::TEMPLATE)
         && !is_apart(object)
         && !is_invalid(object)
+        && !is_overdue(object)
 }
 
 /// The manifests of these objects. `before` are those that the sites have now.

@@ -5,6 +5,7 @@
 //! objects go. It never raises a generation, and a second call changes nothing.
 
 mod assigned;
+mod attempts;
 mod budgets;
 mod copies;
 #[cfg(test)]
@@ -31,6 +32,7 @@ use serde_json::Value;
 
 use crate::batch::Placed;
 
+pub use self::attempts::{is_overdue, keep_deadline};
 pub use self::copies::{SiteCopy, Standing};
 pub use self::ends::NODE_LOST;
 pub use self::invalid::is_invalid;
@@ -57,6 +59,10 @@ pub struct Namespace<'a> {
     pub serving: &'a [(String, String)],
     /// Whether Jobs get a note with their site. Nodes below level 4 would send it to the sites.
     pub notes_sites: bool,
+    /// Whether Jobs get notes about their earlier attempts. The same holds for these below level 5.
+    pub notes_attempts: bool,
+    /// Whether each site runs all Jobs.
+    pub repeats_jobs: bool,
     /// The digests of the Jobs and Pods whose end the owner has recorded.
     pub ended: &'a [String],
     /// The sites in the owner's decision about these manifests.
@@ -130,6 +136,14 @@ pub fn reflect(namespace: Namespace<'_>, now: Timestamp) -> Changes {
                     message,
                 }));
             }
+        }
+        if kind(stored) == "Job" {
+            attempts::keep_indexes(&mut object, stored, namespace);
+        }
+        if kind(stored) == "Job" && namespace.notes_attempts {
+            attempts::note_site(&mut object);
+            let due = keep_deadline(&mut object, now);
+            changes.again = changes.again.into_iter().chain(due).min();
         }
         if kind(stored) == "PodDisruptionBudget" && copies.is_empty() {
             budgets::show_without_pods(&mut object, now);

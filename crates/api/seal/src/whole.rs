@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use krake_model::keys::{ASSIGNED, KEEP_VOLUMES, REFUSED, SITE};
+use krake_model::keys::{ASSIGNED, KEEP_VOLUMES, REFUSED, RUN_TIME, SITE};
 use krake_model::plain::APP;
 use krake_model::several::Override;
 use krake_model::volume::VolumeSpec;
@@ -137,6 +137,9 @@ fn written(object: &Value) -> Option<Value> {
     take(&mut own, "", "status");
     for key in [ASSIGNED, REFUSED, REVISION, SITE] {
         take(&mut own, "/metadata/annotations", key);
+    }
+    if object["kind"] == "Job" {
+        take(&mut own, "/metadata/annotations", RUN_TIME);
     }
     let metadata = own.get_mut("metadata")?.as_object_mut()?;
     if let Some(Value::Array(all)) = metadata.get_mut("finalizers") {

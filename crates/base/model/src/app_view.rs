@@ -105,6 +105,11 @@ impl<'a> AppView<'a> {
         !sites.is_null() && *sites != 1
     }
 
+    /// Whether each of its sites runs all its Jobs.
+    pub fn repeats_jobs(self) -> bool {
+        self.is_at_several() && self.spec["placement"]["jobs"] == "each"
+    }
+
     /// Its manifests.
     pub fn manifests(self) -> &'a [Value] {
         items(&self.spec["source"]["manifests"])

@@ -146,6 +146,9 @@ keys! {
             "the site that runs it, or has run it; stored, but not shown",
         SITES("krake.dev/sites", "plain Job", Krake(Annotation)):
             "all sites that keep pods of it, with commas; stored, but not shown",
+        RUN_TIME("krake.dev/run-time", "plain Job with `activeDeadlineSeconds`", Krake(Annotation)):
+            "the milliseconds of its earlier attempts, and the start of this one; stored, but not \
+            shown",
         // A list has such a Job only if it selects by this label, or by its name.
         PART("krake.dev/part", "plain Job, and its pods", Krake(LabelAndAnnotation)):
             "it is a part of an array: its identity; its indexes",
@@ -201,6 +204,8 @@ keys! {
             that has had its turn",
         STARTED("krake.dev/started", "Job that has waited for its hour", Reserved(Annotation)):
             "its window, its start and its expected saving",
+        PREPARING("krake.dev/preparing", "suspended Job", Krake(Annotation)):
+            "the node is giving it its [finished indexes](jobs.md#jobs-that-are-stopped)",
         ENDED_LABEL("krake.dev/ended", "Job", Reserved(Label)):
             "it is only [kept for its log](jobs.md#jobs-that-have-ended)",
         RUN_ANNOTATION("krake.dev/hook-run", "hook", Reserved(Annotation)):

@@ -2,6 +2,7 @@
 
 use krake_model::Viewed as _;
 use krake_model::keys::{ASSIGNED, FINALIZER, GENERATION, OBJECT, PLACED, REFUSED, SITE};
+use krake_model::keys::{RUN_TIME, SITES};
 use krake_model::legacy::{self, BLAME, Marker};
 use serde_json::{Value, json};
 
@@ -120,7 +121,7 @@ pub fn manifest_of(object: &Value) -> Value {
     annotations.remove(REVISION);
     let is_noted = annotations.contains_key(PLACED);
     if object["kind"] == "Job" || is_noted {
-        annotations.retain(|key, _| key != PLACED && key != SITE);
+        annotations.retain(|key, _| ![PLACED, RUN_TIME, SITE, SITES].contains(&key.as_str()));
     }
     if is_noted && JobKind::Pod.is(object) {
         annotations.insert(PLACED.to_owned(), "true".into());

@@ -42,6 +42,9 @@ pub struct Workload {
     pub is_copied: bool,
     /// The orders for its Jobs and CronJobs, by titles such as `Job/train`. The others just run.
     pub jobs: BTreeMap<String, JobOrder>,
+    /// The indexes that its Jobs skip when they are created, by the same titles. A part of an array
+    /// is not created without its entry.
+    pub finished: BTreeMap<String, krake_workload::jobs::skipping::Finished>,
     /// Whether its namespace is sealed, so that no other namespace may reach its machines.
     pub is_sealed: bool,
     /// Its uses of restricted fields that every site admits, because they predate the restriction.
@@ -70,6 +73,7 @@ impl Workload {
             at_once: None,
             part_of: None,
             jobs: BTreeMap::new(),
+            finished: BTreeMap::new(),
         }
     }
 }

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use krake_model::Timestamp;
 use krake_model::jobs::{JobState, JobStatus};
+use krake_model::keys::ENDED_LABEL;
+use krake_model::{Timestamp, Viewed as _};
 use krake_workload::jobs::{JobKind, JobView, Suspension};
 
 /// What a backend does with a Job, or with the runs of a CronJob.
@@ -22,6 +23,8 @@ impl JobOrder {
     /// Whether an apply leaves a Job suspended for the node. `live` is null for a new Job.
     pub fn suspends(self, live: &serde_json::Value) -> bool {
         match JobView::live(JobKind::Job, live).suspension() {
+            // An earlier copy has left it here, so it starts like a new one.
+            _ if live.view().label(ENDED_LABEL).is_some() => self.hold.is_some(),
             None => self.hold.is_some() && live.is_null(),
             Some(Suspension::Site) => self.hold.is_some(),
             Some(Suspension::User | Suspension::Kueue) => self.hold == Some(Hold::Turn),
@@ -80,7 +83,7 @@ pub struct OpenRun {
     pub is_admitted: bool,
 }
 
-/// Tells whether the federation still has a plain Job that has ended at this site. It takes the
+/// Tells whether the federation still has a plain Job that has ended or was stopped at this site. It takes the
 /// Job's namespace in the federation with its label, and the UID of its plain object.
 #[derive(Clone)]
 pub struct KeepsJob(pub std::sync::Arc<Judge>);

@@ -1,8 +1,9 @@
 //! The part of the driver that handles Jobs and CronJobs. It has its own state, and gets the
 //! cluster, the watches and a ledger as arguments.
 
+pub(super) mod continuing;
 mod cron;
-mod ended;
+pub(super) mod ended;
 mod operated;
 pub(super) mod waiting;
 pub(super) mod withheld;

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use super::dry_run::try_create;
 use super::fingerprint::{Fingerprint, fingerprint};
+use super::jobs::continuing::Continuation;
 use super::{Inner, MANAGER};
 use crate::cluster::{call, write};
 use crate::ledger::{Ledger, ObjectRef};
@@ -54,13 +55,14 @@ impl Inner {
             // The object has completed, and was removed after that. Do not run it again.
             return Ok(None);
         }
-        let manifest = self
+        let mut manifest = self
             .prepare(workload, manifest, &api, namespace, namespaced)
             .await?;
         self.cache.watch(&self.cluster.client, &resource);
         if !self.may_build(&api, &object, &manifest, ledger).await? {
             return Ok(None);
         }
+        let continuation = Continuation::begin(workload, (&api, &object), &mut manifest).await?;
         let params = PatchParams::apply(MANAGER).force();
         let patch = Patch::Apply(&manifest);
         let apply = || write(&what, api.patch(&object.name, &params, &patch));
@@ -101,7 +103,23 @@ impl Inner {
             let message = format!("{what} has completed and is being replaced by its new version");
             return Err(BackendError::new(Code::Busy, message));
         }
-        let applied = applied.map_err(|error| scrubbed(error, &manifest))?;
+        if applied
+            .as_ref()
+            .is_err_and(|error| error.code == Code::Invalid)
+            && continuation.as_ref().is_some_and(|it| it.is_inherited)
+        {
+            // The site's policy may give its pods another template now.
+            self.remove_object(workload.uid, &object, namespace, false)
+                .await?;
+            let message = format!("{what} cannot continue, and is being replaced");
+            return Err(BackendError::new(Code::Busy, message));
+        }
+        let mut applied = applied.map_err(|error| scrubbed(error, &manifest))?;
+        if let Some(rest) = continuation {
+            applied = rest
+                .finish((&api, &object), &json!(applied), self.marks())
+                .await?;
+        }
         let applied = serde_json::to_value(&applied).unwrap_or_default();
         let fingerprint = fingerprint(&applied);
         Ok(Some((object, fingerprint)))

@@ -10,10 +10,12 @@ use krake_model::keys::UID_LABEL;
 use krake_model::{AppKey, AppUid};
 use krake_workload::data::CLAIM;
 use krake_workload::is_custom;
+use krake_workload::jobs::JobKind;
 use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
 use serde_json::{Value, json};
 
 use super::claims::may_have_claims;
+use super::jobs::ended::is_stopping;
 use super::ownership::is_default_account;
 use super::sharing::{is_shared, may_inherit};
 use super::{AT_ONCE, Inner, MANAGER};
@@ -161,13 +163,18 @@ impl Inner {
                 .app_with(uid)
                 .is_some_and(|app| may_inherit(&app, object, &found));
         let keep = || (self.jobs).keep_ended((uid, object), &api, &found, self.marks());
-        if !ours || self.holds_kept_claim(object, &found).await? || may_keep && keep().await? {
+        if !ours || self.holds_kept_claim(object, &found).await? {
             return Ok(true);
         }
         let goes = found.metadata.deletion_timestamp.is_some();
         let grace = "/spec/template/spec/terminationGracePeriodSeconds";
         let grace = found.data.pointer(grace).and_then(Value::as_u64);
         let grace = Duration::from_secs(grace.unwrap_or(0));
+        if may_keep && keep().await? {
+            let begun = self.known.lock().get(&uid).and_then(|it| it.deleting_since);
+            let may_wait = begun.is_some_and(|at| at.elapsed() <= STUCK_AFTER + grace);
+            return Ok(!(may_wait && object.has_kind(JobKind::Job) && is_stopping(&json!(found))));
+        }
         let is_stuck = goes && {
             let uid = found.metadata.uid.clone().unwrap_or_default();
             let waited = self

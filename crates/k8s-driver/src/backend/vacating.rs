@@ -11,6 +11,7 @@ use kube::api::{DeleteParams, ListParams, Preconditions};
 use serde_json::{Value, json};
 
 use super::Inner;
+use super::jobs::ended::has_results;
 use super::removal::{FOREGROUND, OWNERS};
 use crate::cluster::{call, call_unless};
 use crate::ledger::{Ledger, ObjectRef};
@@ -73,9 +74,10 @@ impl Inner {
             return Ok(true);
         };
         let value = json!(found);
-        // A Job that has ended may stay for its log.
+        // A Job that has ended, or has finished pods, may stay for its log.
         if value["metadata"]["labels"][UID_LABEL] != ledger.uid.to_string()
             || end_of(&value).is_some()
+            || has_results(&ledger.app, object, &value)
             || !may_end_later(&value, mounting)
         {
             return Ok(false);

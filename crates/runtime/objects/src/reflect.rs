@@ -321,6 +321,8 @@ impl Reflector {
         let reason = failed.map(|one| one.reason.clone());
         let namespace = Namespace {
             notes_sites: Feature::Batches.is_allowed(&self.catalog),
+            notes_attempts: Feature::Work.is_allowed(&self.catalog),
+            repeats_jobs: AppView::of_spec(&spec).repeats_jobs(),
             ended: &status.completed_jobs,
             failed: &status.failed_jobs,
             candidates: decision.as_ref().map_or(&[], |one| &one.candidates),

@@ -145,6 +145,7 @@ fn of_run(object: &Value, seen: &Seen<'_>, now: Timestamp) -> Value {
         return shown.status.clone();
     }
     let mut status = object["status"].clone();
+    remove(&mut status, "active");
     remove(&mut status, "ready");
     withdraw(object, &mut status, "Ready", now);
     status

@@ -14,6 +14,7 @@ use krake_model::keys::{
 use serde_json::{Value, json};
 
 use super::Timing;
+use super::indexes::Indexes;
 use super::templates;
 use crate::annotations::{Read, flag, number, time};
 use crate::hooks::HOOK;
@@ -378,10 +379,12 @@ impl<'a> JobView<'a> {
         row(self.kind).ttl
     }
 
-    /// How many more pods have to succeed. `None` if it does not say that.
+    /// How many more pods have to succeed or to fail for good. `None` if it does not say that.
     pub fn completions_left(self) -> Option<u64> {
         let all = self.object["spec"]["completions"].as_u64()?;
-        Some(all.saturating_sub(self.object["status"]["succeeded"].as_u64().unwrap_or(0)))
+        let status = &self.object["status"];
+        let open = all.saturating_sub(Indexes::of(&status["failedIndexes"]).len());
+        Some(open.saturating_sub(status["succeeded"].as_u64().unwrap_or(0)))
     }
 
     /// The number of all its pods.

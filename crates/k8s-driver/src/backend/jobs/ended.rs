@@ -1,11 +1,16 @@
 //! Plain Jobs that have ended, and that no copy has any more. They stay for the logs of their pods,
 //! until the federation no longer has them.
+//!
+//! So does a Job that was stopped before its end, if it has finished pods. It stays suspended, and
+//! continues if a later copy takes it over.
 
 use futures::stream::{self, StreamExt};
 use krake_driver::BackendError;
-use krake_model::keys::{APP_ANNOTATION, ENDED_LABEL};
+use krake_model::keys::{APP_ANNOTATION, ENDED_LABEL, WAITING};
 use krake_model::{AppKey, AppUid, Viewed as _};
+use krake_workload::jobs::skipping::is_steerable;
 use krake_workload::jobs::{JobKind, JobView};
+use krake_workload::list;
 use krake_workload::shipped::origin;
 use kube::ResourceExt as _;
 use kube::api::{Api, DeleteParams, DynamicObject, Patch, PatchParams, Preconditions};
@@ -44,6 +49,25 @@ fn read(app: AppUid, job: &Value) -> Option<Job> {
     })
 }
 
+/// Whether a Job that is placed by itself has results that a stop must not remove.
+pub(crate) fn has_results(app: &AppKey, object: &ObjectRef, job: &Value) -> bool {
+    let status = &job["status"];
+    let has = |key: &str| {
+        status[key].as_u64() > Some(0) || !list(&status["uncountedTerminatedPods"], key).is_empty()
+    };
+    app.is_job()
+        && object.has_kind(JobKind::Job)
+        && is_steerable(job)
+        && (has("succeeded") || has("failed"))
+}
+
+/// Whether a Job that was suspended may still have pods that run.
+pub(crate) fn is_stopping(job: &Value) -> bool {
+    let has = |key: &str| job["status"][key].as_u64() > Some(0);
+    JobView::live(JobKind::Job, job).end().is_none()
+        && (!job.view().holds("Suspended") || has("active") || has("terminating"))
+}
+
 impl Jobs {
     fn is_kept(&self, name: &str, job: &Job) -> bool {
         let keeps = self.keeps.lock().clone();
@@ -64,16 +88,24 @@ impl Jobs {
             return Ok(false);
         }
         let value = json!(found);
-        let ended = object
-            .job(&value)
-            .filter(|job| job.end().is_some() && !job.lingers());
-        let job = ended.map(JobView::label).zip(read(app, &value));
-        let Some((label, job)) = job.filter(|(label, job)| self.is_kept(label, job)) else {
+        let Some((view, job)) = object.job(&value).zip(read(app, &value)) else {
             return Ok(false);
         };
+        let (label, is_open) = (view.label(), view.end().is_none());
+        let is_wanted = match is_open {
+            true => has_results(&job.app.1, object, &value),
+            false => !view.lingers(),
+        };
+        if !is_wanted || !self.is_kept(&label, &job) {
+            return Ok(false);
+        }
         let mut patch = json!({"metadata": {"uid": job.uid, "labels": {ENDED_LABEL: "true"}}});
         for (key, own) in marks {
             patch["metadata"]["labels"][key] = own.into();
+        }
+        if is_open {
+            patch["metadata"]["labels"][WAITING] = Value::Null;
+            patch["spec"]["suspend"] = true.into();
         }
         let (params, patch) = (PatchParams::default(), Patch::Merge(patch));
         call("keeping a Job", api.patch(&object.name, &params, &patch)).await?;
@@ -89,7 +121,7 @@ impl Jobs {
             return;
         };
         let key = (noticed.namespace.clone(), job.label());
-        if noticed.is_gone {
+        if noticed.is_gone || value.view().label(ENDED_LABEL).is_none() {
             let jobs = &mut self.ended.lock();
             if jobs
                 .get(&key)
@@ -105,7 +137,7 @@ impl Jobs {
                 .iter()
                 .all(|(key, own)| value.view().label(key) == Some(own))
         };
-        if value.view().label(ENDED_LABEL).is_some() && is_own() {
+        if is_own() {
             self.ended
                 .lock()
                 .extend(read(noticed.uid, value).map(|job| (key, job)));

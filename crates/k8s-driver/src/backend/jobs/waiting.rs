@@ -12,7 +12,7 @@ use std::time::Instant;
 use krake_driver::Width;
 use krake_driver::{BackendError, JobOrder, TimedJob, Workload};
 use krake_model::jobs::{JobState, JobStatus};
-use krake_model::keys::{STARTED, WAITING};
+use krake_model::keys::{PREPARING, STARTED, WAITING};
 use krake_model::{AppUid, Timestamp, Viewed as _};
 use krake_workload::jobs::{JobKind, JobSettings, JobView, Suspension, is_passive};
 use kube::api::{Api, DynamicObject, Patch, PatchParams};
@@ -31,6 +31,13 @@ use crate::readiness::runs_once;
 
 /// The field manager of a start. An apply then leaves these fields alone.
 const MANAGER: &str = "krake-start";
+
+pub(super) fn as_starter() -> PatchParams {
+    PatchParams {
+        field_manager: Some(MANAGER.to_owned()),
+        ..PatchParams::default()
+    }
+}
 
 fn time(value: &Value) -> Option<Timestamp> {
     Timestamp::deserialize(value).ok()
@@ -77,7 +84,7 @@ fn timed(job: &Value, component: &ObjectRef) -> Option<TimedJob> {
     let view = JobView::live(JobKind::Job, job);
     let state = match view.suspension() {
         _ if view.end().is_some() => JobState::Ended,
-        _ if job.view().is_deleted() => return None,
+        _ if job.view().is_deleted() || job.view().has(PREPARING) => return None,
         None => JobState::Started,
         Some(Suspension::Site) => JobState::Waiting,
         Some(Suspension::User | Suspension::Kueue | Suspension::Lease) => return None,
@@ -116,7 +123,7 @@ pub(super) fn runs_of(object: &ObjectRef, cron: &Value, jobs: &[Value]) -> Vec<T
     runs
 }
 
-fn suspend(job: &mut Value) {
+pub(super) fn suspend(job: &mut Value) {
     let is_map = |value: &Value| value.is_object() || value.is_null();
     // The cluster reports the error of a manifest that has another form.
     if job["spec"].is_object() && is_map(&job["metadata"]) && is_map(&job["metadata"]["labels"]) {
@@ -263,7 +270,7 @@ impl Inner {
                 let job = JobView::live(JobKind::Job, live);
                 let label = json!({WAITING: is_run.then_some("false")});
                 let mut patch = match job.suspension() {
-                    _ if job.end().is_some() => return None,
+                    _ if job.end().is_some() || live.view().has(PREPARING) => return None,
                     Some(Suspension::Site) => {
                         json!({"metadata": {"labels": label, "annotations": {STARTED: started}},
                         "spec": {"suspend": false}})
@@ -314,10 +321,7 @@ impl Inner {
         let mut changed = None;
         if let Some(mut patch) = patch(&live).filter(|_| !live.is_null()) {
             patch["metadata"]["uid"] = live.view().uid().into();
-            let params = PatchParams {
-                field_manager: Some(MANAGER.to_owned()),
-                ..PatchParams::default()
-            };
+            let params = as_starter();
             changed = Some(write(&what, api.patch(name, &params, &Patch::Merge(patch))).await?);
         }
         if let Some(known) = self.known.lock().get_mut(&app) {

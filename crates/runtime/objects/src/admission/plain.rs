@@ -5,7 +5,7 @@ use krake_kube_api::{ApiError, Cause, Kind};
 use krake_model::ids::is_dns_label;
 use krake_model::jobs::{JobKind, title_of};
 use krake_model::keys::{ASSIGNED, PLACED, REFUSED, SITE};
-use krake_model::keys::{PART, SITES};
+use krake_model::keys::{PART, RUN_TIME, SITES};
 use krake_model::plain::{APP, app_of};
 use krake_model::{AppKey, ApplicationSpec, Viewed as _};
 use krake_node_catalog::catalog::Catalog;
@@ -141,7 +141,11 @@ pub(super) fn schema(catalog: &Catalog, write: &mut Write<'_>) -> Result<(), Api
     }
     keep_annotations(&OURS, write.old, write.object);
     if write.has_end() {
-        keep_annotations(&[PART, PLACED, SITE, SITES], write.old, write.object);
+        keep_annotations(
+            &[PART, PLACED, RUN_TIME, SITE, SITES],
+            write.old,
+            write.object,
+        );
     }
     if write.is_job() {
         // The Job that its client has read may have had another site.

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use krake_consensus::Entry;
-use krake_model::GroupId;
 use krake_model::jobs::JobKind;
-use krake_model::keys::{PLACED, SITE};
+use krake_model::keys::{PLACED, SITE, SITES};
 use krake_model::plain::app_of;
+use krake_model::{GroupId, Viewed as _};
 use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::level::Feature;
 use krake_node_catalog::records;
@@ -14,7 +14,9 @@ use krake_node_federation::federation::Federation;
 use krake_owner::world::World as _;
 use krake_plain::batch::Placed;
 use krake_traffic::gateway_name;
+use krake_workload::shipped::origin;
 use memchr::{memchr, memmem};
+use serde_json::Value;
 
 /// The name of Kubernetes' own kind in keys.
 pub const PLURAL: &str = JobKind::Job.plural();
@@ -67,6 +69,18 @@ pub fn site(entry: &Entry) -> Option<&str> {
     note(entry, SITE)
 }
 
+/// The sites that may have pods of a Job. One may be named twice.
+pub fn sites(entry: &Entry) -> impl Iterator<Item = &str> {
+    let earlier = note(entry, SITES).into_iter();
+    earlier.flat_map(|all| all.split(',')).chain(site(entry))
+}
+
+/// The stored `batch/v1` Job behind a manifest, as this node's replica has it.
+pub fn plain_job(catalog: &Catalog, namespace: &str, manifest: &Value) -> Option<Value> {
+    let (job, _) = catalog.read(&records::object(PLURAL, namespace, manifest.view().name()))?;
+    (origin(manifest)?.0 == job.view().uid()).then_some(job)
+}
+
 /// The plain objects of all kinds that run once, in the order of their keys. An empty `namespace`
 /// stands for all in the shard.
 pub fn entries_in(catalog: &Catalog, shard: GroupId, namespace: &str) -> Vec<(String, Entry)> {
@@ -83,7 +97,7 @@ pub fn entries(catalog: &Catalog, namespace: &str) -> Vec<(String, Entry)> {
     entries_in(catalog, catalog.group_of(&app_of(namespace)), namespace)
 }
 
-/// Whether this site should keep the pods of a Job that has ended here.
+/// Whether this site should keep the pods of a Job that has ended here, or was stopped here.
 pub fn is_kept_here(federation: &Federation, (namespace, name): (&str, &str), uid: &str) -> bool {
     let catalog = &federation.catalog;
     let group = catalog.group_of(&app_of(namespace));
@@ -91,7 +105,7 @@ pub fn is_kept_here(federation: &Federation, (namespace, name): (&str, &str), ui
         memmem::find(&entry.value, uid.as_bytes()).is_some()
             // Older nodes would never remove one of another kind.
             && (JobKind::split(name).0 == JobKind::Job || note(&entry, PLACED).is_some())
-            && site(&entry).is_none_or(|site| site == &*federation.site)
+            && (site(&entry).is_none() || sites(&entry).any(|site| site == &*federation.site))
     };
     let found = catalog.get(group, &key_of(namespace, name));
     // A replica that has never heard of its leader may lack the Job (I11).

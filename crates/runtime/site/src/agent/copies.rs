@@ -513,6 +513,7 @@ impl Copies {
                     is_sealed: self.context.federation.seals.get(&app.namespace).is_some(),
                     earlier_uses: self.context.earlier_uses(app, &assignment.manifests),
                     jobs: self.jobs.orders(run),
+                    finished: self.jobs.finished(assignment),
                     ..workload_of(assignment)
                 })
                 .await

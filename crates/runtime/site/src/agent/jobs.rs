@@ -13,6 +13,7 @@ use krake_agent::orders::Run;
 use krake_driver::{JobOrder, Observed, TimedJob};
 use krake_model::AppUid;
 use krake_model::Timestamp;
+use krake_model::Viewed as _;
 use krake_model::application::Assignment;
 use krake_model::continuity::UnreadyState;
 use krake_model::decision::Target;
@@ -22,12 +23,15 @@ use krake_node_catalog::clock::now;
 use krake_node_catalog::level;
 use krake_node_catalog::level::Feature;
 use krake_node_catalog::records::CopyReport;
+use krake_node_objects::plain::jobs::plain_job;
 use krake_node_objects::quota::Quotas;
 use krake_owner::world::World as _;
 use krake_placement::decide::SiteState;
 use krake_spec::constraint;
 use krake_workload::jobs::JobKind;
 use krake_workload::jobs::JobSettings;
+use krake_workload::jobs::skipping::{Finished, may_skip};
+use krake_workload::title;
 use parking_lot::Mutex;
 use serde_json::Value;
 use tracing::{info, warn};
@@ -109,6 +113,29 @@ impl Jobs {
             }
             .orders(run)
         })
+    }
+
+    /// The indexes that the plain Jobs of a copy skip. The catalog has them in the shard of the
+    /// assignment, so they are at least as new as that.
+    pub(super) fn finished(&self, assignment: &Assignment) -> BTreeMap<String, Finished> {
+        let (federation, all) = (&self.context.federation, &assignment.manifests);
+        let (app, catalog) = (&assignment.app, &federation.catalog);
+        let jobs = all
+            .iter()
+            .filter(|job| app.is_plain() && may_skip(job, all));
+        let mut finished = BTreeMap::from_iter(jobs.filter_map(|job| {
+            let plain = plain_job(catalog, &app.namespace, job)?;
+            Some((title(job), Finished::of(&plain)))
+        }));
+        let repeats = |one: &Value| one.app_view().repeats_jobs();
+        if !finished.is_empty()
+            && !app.is_job()
+            && federation.application(app, |one| one.application().ok()?.map(repeats))
+                != Some(false)
+        {
+            finished.clear();
+        }
+        finished
     }
 
     /// Starts the Jobs of a copy that are due, and reports the copy with its Jobs. Returns the pause

@@ -97,7 +97,7 @@ impl Sites {
             .into_iter()
             .map(|one| (one.node, one.site.name));
         let mut sites = self.former(Some(namespace));
-        sites.extend(members.filter(|(_, site)| jobs::site(&stored) == Some(site)));
+        sites.extend(members.filter(|(_, site)| jobs::sites(&stored).any(|one| one == site)));
         sites.extend(copies.map(|copy| (copy.target.node, copy.target.site)));
         sites
     }
@@ -112,7 +112,7 @@ impl Sites {
                 Vec::from_iter(groups.flat_map(|group| {
                     jobs::entries_in(catalog, group, namespace.unwrap_or_default())
                 }));
-            let used = BTreeSet::from_iter(all.iter().filter_map(|(_, entry)| jobs::site(entry)));
+            let used = BTreeSet::from_iter(all.iter().flat_map(|(_, entry)| jobs::sites(entry)));
             let members = catalog
                 .members()
                 .into_iter()

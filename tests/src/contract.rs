@@ -6,6 +6,7 @@
 mod applying;
 mod confining;
 mod connecting;
+mod continuing;
 mod deleting;
 mod fitting;
 mod naming;
@@ -114,6 +115,10 @@ const CASES: &[Case] = cases![
         what_never_got_a_volume_has_no_data,
         a_claim_without_a_class_gets_a_volume,
         what_is_paused_or_suspended_is_ready,
+    ],
+    continuing: [
+        a_job_that_cannot_skip_runs_whole,
+        a_part_never_runs_without_its_indexes,
     ],
     plain: [
         only_a_changed_plain_object_is_applied,

@@ -130,6 +130,7 @@ pub(super) async fn the_rights_that_operators_are_told_are_enough(site: Site) ->
     ready(&backend, workload.uid).await?;
     let identity = backend.identity().await?;
     ensure!(identity.is_some(), "which cluster it is may not be read");
+    super::continuing::indexes_are_skipped(&site, &backend).await?;
     super::plain::a_kind_without_rights_is_named(&site, &backend).await?;
     backend.collect_garbage().await?;
     delete(&backend, &workload).await

@@ -3,6 +3,7 @@
 
 mod adoption;
 mod assigned;
+mod attempts;
 mod batches;
 mod bursts;
 mod calls;

@@ -1,6 +1,7 @@
 //! System tests on real Kubernetes control planes, whose kubelets are simulated.
 
 mod admission;
+mod attempts;
 mod chart_roles;
 mod contract;
 mod differential;

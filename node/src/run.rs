@@ -391,7 +391,7 @@ fn start_upkeep(parts: &ApiParts, config: &Config) {
     tasks.spawn("adoptions", parts.adoptions.clone().keep());
     sealed::start(&federation.seals, catalog);
     built_in::start(federation);
-    composer::start(federation, &parts.store);
+    composer::start(federation, &parts.store, defaults(config));
     traffic::start(federation, &parts.owner);
     savings::start(tasks, federation, &parts.agent, defaults(config), config);
 }

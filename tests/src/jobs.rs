@@ -41,6 +41,14 @@ pub fn widened(mut job: Value, pods: usize) -> Value {
     job
 }
 
+/// The same Job with so many indexes, and so many pods at once.
+pub fn array(job: Value, completions: usize, parallelism: usize) -> Value {
+    let mut job = widened(job, parallelism);
+    (job["spec"]["completionMode"], job["spec"]["completions"]) =
+        ("Indexed".into(), completions.into());
+    job
+}
+
 /// The same Job with its namespace.
 pub fn tied(mut job: Value) -> Value {
     job["metadata"]["annotations"][krake_model::keys::WITH_NAMESPACE] = "true".into();

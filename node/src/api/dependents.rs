@@ -176,6 +176,7 @@ impl Call<'_> {
     /// Answers the request.
     pub(super) async fn answer(self, mut request: Request) -> Result<Response, ApiError> {
         let is_read = request.method() == Method::GET;
+        super::jobs::hide_internals(self.asked, &mut request);
         match self.asked.subresource.as_str() {
             "" => {}
             part @ ("status" | "ephemeralcontainers")

@@ -4,19 +4,22 @@ use axum::extract::Request;
 use krake_answers::decisions::JobWhy;
 use krake_kube_api::service::asked::Asked;
 use krake_model::command::Action;
+use krake_model::jobs::ArrayProgress;
 use krake_model::jobs::title_of;
 use krake_model::jobs::{JobState, JobStatus};
-use krake_model::keys::JOB_LABEL;
+use krake_model::keys::{JOB_LABEL, PART};
 use krake_model::plain::{app_of, app_of_job};
 use krake_model::{AppKey, Viewed as _};
 use krake_node_catalog::catalog::{self, Catalog};
 use krake_node_catalog::clock::now;
 use krake_node_catalog::records;
+use krake_node_objects::plain::arrays::{self, Arrays};
 use krake_node_objects::plain::jobs;
 use krake_node_objects::reflect::why_barred;
 use krake_owner::world::World as _;
 use krake_placement::decide::SiteState;
 use krake_plain::batch::Placed;
+use krake_plain::batch::array::{self, Part};
 use krake_plain::batch::child::{self, Inheritance, Shared};
 use krake_plain::batch::dispatch::{Child, Job};
 use krake_plain::batch::width;
@@ -39,12 +42,13 @@ use super::dependents::parameters;
 pub(super) const MOVES: &str = "never for a score. It starts again elsewhere if its site is drained or violates a constraint, and after a loss as `failover.mode` says";
 
 /// Leaves the Applications and Placements of Jobs out of a list, unless it selects by their label or
-/// by a field.
-pub(super) fn hide_applications(asked: &Asked, request: &mut Request) {
-    let is_list = matches!(&*asked.verb, "list" | "watch");
-    if !is_list || !matches!(&*asked.resource, "applications" | "placements") {
-        return;
-    }
+/// by a field. The same holds for the parts of arrays, except that tools select Jobs by their status.
+pub(super) fn hide_internals(asked: &Asked, request: &mut Request) {
+    let label = match (&*asked.verb, &*asked.group, &*asked.resource) {
+        ("list" | "watch", _, "applications" | "placements") => JOB_LABEL,
+        ("list" | "watch" | "deletecollection", "batch", jobs::PLURAL) => PART,
+        _ => return,
+    };
     let mut all = parameters(request);
     let mut selectors = all.extract_if(.., |(key, _)| key == "labelSelector");
     let given = selectors
@@ -54,10 +58,10 @@ pub(super) fn hide_applications(asked: &Asked, request: &mut Request) {
         .unwrap_or_default();
     drop(selectors);
     let has_field = |(key, value): &(String, String)| key == "fieldSelector" && !value.is_empty();
-    if given.contains(JOB_LABEL) || all.iter().any(has_field) {
+    if given.contains(label) || label == JOB_LABEL && all.iter().any(has_field) {
         return;
     }
-    let selector = format!("{given},!{JOB_LABEL}");
+    let selector = format!("{given},!{label}");
     all.push((
         "labelSelector".to_owned(),
         selector.trim_start_matches(',').to_owned(),
@@ -322,6 +326,64 @@ fn hold_of(application: &Value, name: &str, is_withheld: bool) -> Option<JobStat
         .filter(|one| one.held)
 }
 
+/// The progress of an Indexed Job, and why it is not split if it is placed by itself.
+fn array_of(parts: &ApiParts, application: &Value, job: &Value) -> Option<(ArrayProgress, String)> {
+    let (federation, namespace) = (&parts.federation, job.view().namespace());
+    array::is_array(job).then_some(())?;
+    let entries = arrays::parts(&federation.catalog, namespace, job.view().name());
+    let stored: Vec<Value> = entries
+        .iter()
+        .filter_map(|(key, entry)| catalog::parse(key, entry))
+        .collect();
+    let own = Vec::from_iter(stored.iter().filter_map(|part| Part::of(part, job)));
+    let inherited = &Inheritance::of(application);
+    let arrays = Arrays {
+        federation,
+        defaults: &parts.defaults,
+        namespace,
+        inherited,
+    };
+    let whole = (Placed::of(job) == Some(Placed::Alone)).then(|| {
+        let why = arrays
+            .why_whole(job)
+            .unwrap_or("that had the capacity for all its pods");
+        format!("; at one site, because {why}")
+    });
+    Some((array::progress(job, &own, now()), whole.unwrap_or_default()))
+}
+
+/// What the next part of an array waits for, and the Application that says more.
+fn next_part(parts: &ApiParts, job: &Value) -> (Option<String>, Option<AppKey>) {
+    if let Some(until) = array::rests_until(job) {
+        let until = until.to_seconds_string();
+        return (
+            Some(format!(
+                "for better hours, and gets no new part until {until}"
+            )),
+            None,
+        );
+    }
+    let (catalog, namespace) = (&parts.federation.catalog, job.view().namespace());
+    let mut own = arrays::parts(catalog, namespace, job.view().name());
+    own.retain(|(key, _)| array::array_of(&jobs::label_of(key)) == Some(job.view().name()));
+    own.sort_by_key(|(_, entry)| entry.created);
+    let waiting = own.iter().find_map(|(key, _)| {
+        let (why, more) = explain(parts, &app_of_job(namespace, &jobs::label_of(key)))?;
+        let waits = why
+            .waits
+            .or_else(|| (why.state == "waits").then(|| "for its pods".to_owned()))?;
+        Some((
+            format!("with its part {} {waits}", jobs::label_of(key)),
+            more,
+        ))
+    });
+    let (waits, more) = waiting.unzip();
+    (
+        waits,
+        more.flatten().filter(|_| job["status"]["ready"] == 0),
+    )
+}
+
 fn how_placed(parts: &ApiParts, namespace: &str, placed: Option<Placed>) -> String {
     let federation = &parts.federation;
     match placed {
@@ -374,6 +436,7 @@ pub(super) fn explain(parts: &ApiParts, app: &AppKey) -> Option<(JobWhy, Option<
     let is_deferred = is_moving
         && own.progress == Progress::Waiting
         && !begun.any(|one| one["name"] == title_of(&name));
+    let (array, whole) = array_of(parts, &application, &job).unzip();
     let (waits, more) = match &placed {
         _ if own.is_over => (None, None),
         _ if let Some(copy) = silent => {
@@ -397,7 +460,8 @@ pub(super) fn explain(parts: &ApiParts, app: &AppKey) -> Option<(JobWhy, Option<
             let (waits, more) = turn(parts, app, (&job, &own));
             (Some(waits), more)
         }
-        Some(Placed::Alone | Placed::Split | Placed::Undecided) => (None, None),
+        Some(Placed::Split) => next_part(parts, &job),
+        Some(Placed::Alone | Placed::Undecided) => (None, None),
         Some(Placed::Stays(..)) if sent.is_none() => {
             (Some(left_out(parts, &application, &job)), None)
         }
@@ -421,7 +485,7 @@ pub(super) fn explain(parts: &ApiParts, app: &AppKey) -> Option<(JobWhy, Option<
         ),
         Some(Placed::Stays(..)) | None => (None, Some(app_of(namespace))),
     };
-    let placed = how_placed(parts, namespace, placed);
+    let placed = how_placed(parts, namespace, placed) + &whole.unwrap_or_default();
     let cause = match view.end() {
         Some(JobEnd::Failed(why)) => why.filter(|why| !why.is_empty()).map(str::to_owned),
         _ => None,
@@ -434,7 +498,7 @@ pub(super) fn explain(parts: &ApiParts, app: &AppKey) -> Option<(JobWhy, Option<
             waits,
             cause,
             has_no_output: job["status"]["reason"] == NODE_LOST || is_invalid(&job),
-            array: None,
+            array,
         },
         more,
     ))

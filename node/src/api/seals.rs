@@ -66,7 +66,7 @@ impl Shared {
     pub(super) async fn handle(&self, admitted: &Admitted, mut request: Request) -> Response {
         let service = &self.parts.service;
         if let Some(asked) = &admitted.asked {
-            super::jobs::hide_applications(asked, &mut request);
+            super::jobs::hide_internals(asked, &mut request);
         }
         let (Some(mut store), Some(asked)) = (self.sealed_store(admitted), admitted.asked.clone())
         else {

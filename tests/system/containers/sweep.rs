@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use krake_model::resources::parse_quantity_millis;
 use krake_testnet::containers::IMAGE;
 use krake_tests::{Testnet, succeeded, wait_for};
 use krake_workload::list;
@@ -65,4 +66,45 @@ fn a_sweep_that_shares_a_config_map_and_a_secret_succeeds_although_a_site_dies()
             b"hello world\n"
         );
     }
+}
+
+#[test]
+fn each_index_of_an_array_has_a_result_although_a_site_dies() {
+    let net = Testnet::up(&["--kube", "containers", "--sites", "3"]);
+    let node = &net.sites()[0];
+    let kubectl = |line: &str| node.kubectl(&Vec::from_iter(line.split(' ')));
+    let machine = node.cluster_get(&["nodes"]).unwrap()["items"][0].take();
+    let cores =
+        parse_quantity_millis(machine["status"]["allocatable"]["cpu"].as_str().unwrap()).unwrap();
+    // Each Kubernetes node takes two pods at a time.
+    let container = json!({"name": "c", "image": IMAGE,
+        "command": ["sh", "-c", "sleep 4; echo result $JOB_COMPLETION_INDEX"],
+        "resources": {"requests": {"cpu": format!("{}m", cores * 35 / 100)}}});
+    succeeded(
+        &node.kubectl_apply(&json!({"apiVersion": "batch/v1", "kind": "Job",
+        "metadata": {"name": "array"},
+        "spec": {"completionMode": "Indexed", "completions": 40, "parallelism": 30,
+            "template": {"spec": {"restartPolicy": "Never", "containers": [container]}}}})),
+    );
+    wait_for("indexes have succeeded at three sites", SOON, || {
+        let pods = node.get(&["pods"])?;
+        let done = list(&pods, "items")
+            .iter()
+            .filter(|pod| pod["status"]["phase"] == "Succeeded");
+        let site = |pod: &Value| pod["metadata"]["labels"]["krake.dev/site"].to_string();
+        (BTreeSet::from_iter(done.map(site)).len() == 3).then_some(())
+    });
+    net.run(&["chaos", "kill", "stockholm"]);
+    succeeded(&kubectl(
+        "wait --for=condition=complete job/array --timeout=280s",
+    ));
+    net.run(&["chaos", "restart", "stockholm"]);
+    let all = BTreeSet::from_iter((0..40).map(|index| format!("result {index}")));
+    wait_for("each index has its log", SOON, || {
+        let logs = kubectl("logs -l job-name=array --ignore-errors").stdout;
+        let lines = BTreeSet::from_iter(String::from_utf8_lossy(&logs).lines().map(str::to_owned));
+        lines.is_superset(&all).then_some(())
+    });
+    let one = kubectl("logs -l batch.kubernetes.io/job-completion-index=39").stdout;
+    assert_eq!(one, b"result 39\n");
 }

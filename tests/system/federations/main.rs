@@ -2,6 +2,7 @@
 //! `cargo test --workspace`.
 
 mod adoption;
+mod arrays;
 mod assigned;
 mod batches;
 mod bursts;

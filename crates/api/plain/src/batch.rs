@@ -9,8 +9,11 @@
 //! - [`uses`]: the objects that a Job needs at its site
 //! - [`dispatch`]: which Jobs have an Application now
 //! - [`child`]: that Application
+//! - [`barred`]: the quota of Jobs that no site can run
+//! - [`array`](mod@array): the parts of an Indexed Job
 //! - [`width`]: how many pods a quota leaves to a Job
 
+pub mod array;
 pub mod barred;
 pub mod child;
 pub mod choice;
@@ -75,7 +78,7 @@ pub enum Placed {
     Undecided,
     /// It gets an Application of its own.
     Alone,
-    /// Its [parts](array) are placed by themselves.
+    /// Its [parts](mod@array) are placed by themselves.
     Split,
     /// It runs with its namespace. The text is the subject of the tie, or empty.
     Stays(Tie, String),

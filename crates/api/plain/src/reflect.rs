@@ -36,6 +36,7 @@ pub use self::ends::NODE_LOST;
 pub use self::invalid::is_invalid;
 pub use self::rollouts::HASH;
 pub(crate) use self::rollouts::revision_of;
+pub(crate) use self::status::put_condition;
 pub use self::warnings::Warning;
 
 /// What is known of a namespace.
@@ -104,7 +105,9 @@ pub fn reflect(namespace: Namespace<'_>, now: Timestamp) -> Changes {
             changes.removed.push(object);
             continue;
         }
-        if let Some(seen) = copies::seen(stored, copies) {
+        // The status of an array comes from its parts.
+        let is_split = Placed::of(stored) == Some(Placed::Split);
+        if let Some(seen) = copies::seen(stored, copies).filter(|_| !is_split) {
             assigned::show(&mut object, &seen, objects);
             status::show(&mut object, &seen, now);
             if kind(stored) == "Ingress" {

@@ -82,6 +82,8 @@ keys! {
             "it [runs at the site of its namespace](jobs.md#which-jobs-stay-with-their-namespace)",
         REQUIRE("krake.dev/require", "plain Job", User(Text("constraints, with commas"))):
             "it runs only where they hold, [beside those of its namespace](jobs.md#constraints-of-one-job)",
+        SPLIT("krake.dev/split", "plain Indexed Job", User(Flag)):
+            "whether it [may run at several sites](jobs.md#arrays)",
         FINISH_WITHIN("krake.dev/finish-within", "Job, CronJob", User(Time)):
             "it [waits for the best hour](../jobs.md), and has to be finished in this time",
         DURATION("krake.dev/duration", "Job, CronJob", User(Time)):
@@ -146,7 +148,9 @@ keys! {
             "the site that runs it, or has run it; stored, but not shown",
         SITES("krake.dev/sites", "plain Job", Krake(Annotation)):
             "all sites that keep pods of it, with commas; stored, but not shown",
-        // A list has such a Job only if it selects by this label, or by its name.
+        ARRAY("krake.dev/array", "plain Indexed Job", Krake(Annotation)):
+            "what its ended parts have done, as JSON; stored, but not shown",
+        // A list has such a Job only if it selects by this label.
         PART("krake.dev/part", "plain Job, and its pods", Krake(LabelAndAnnotation)):
             "it is a part of an array: its identity; its indexes",
         // If a Job has failed, its name follows.

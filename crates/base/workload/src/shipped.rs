@@ -1,7 +1,7 @@
 //! Plain objects on their way to a site, and the marks by which the site knows them.
 
 use krake_model::Viewed as _;
-use krake_model::keys::{ASSIGNED, FINALIZER, GENERATION, OBJECT, PLACED, REFUSED, SITE};
+use krake_model::keys::{ARRAY, ASSIGNED, FINALIZER, GENERATION, OBJECT, PLACED, REFUSED, SITE};
 use krake_model::legacy::{self, BLAME, Marker};
 use serde_json::{Value, json};
 
@@ -116,6 +116,7 @@ pub fn manifest_of(object: &Value) -> Value {
     drop_assigned(&mut manifest);
     let own = manifest["metadata"].take();
     let mut annotations = own["annotations"].as_object().cloned().unwrap_or_default();
+    annotations.remove(ARRAY);
     annotations.remove(ASSIGNED);
     annotations.remove(REVISION);
     let is_noted = annotations.contains_key(PLACED);

@@ -168,6 +168,11 @@ impl<'a> Supposed<'a> {
         (problem.sites, record)
     }
 
+    /// Where a new application would start now, and the sites as its owner would see them.
+    pub fn first_decision(&mut self, app: &StoredApp) -> (Vec<SiteState>, DecisionRecord) {
+        self.foresee(app, &Memory::default())
+    }
+
     /// Decides about a Job that is placed by itself. [`Fate::Stops`]: it may not stay at its site,
     /// but keeps running there because no other one fits.
     pub fn decide_job(&mut self, app: &StoredApp) -> Fate {

@@ -1,5 +1,6 @@
 //! Plain objects in the catalog, and the composer that hands them to their Application.
 
+pub mod arrays;
 mod choosing;
 mod collector;
 pub mod composer;

@@ -165,7 +165,11 @@ impl Node {
 
     pub(super) fn start_composer(&self) {
         let parts = &self.shared.parts;
-        krake_node_objects::plain::composer::start(&parts.federation, &parts.store);
+        krake_node_objects::plain::composer::start(
+            &parts.federation,
+            &parts.store,
+            parts.defaults.clone(),
+        );
     }
 }
 

@@ -19,7 +19,7 @@ fn map(name: &str) -> Value {
 impl Node {
     fn start_controllers(&self) {
         let (parts, catalog) = (&self.shared.parts, &self.shared.parts.federation.catalog);
-        composer::start(&parts.federation, &parts.store);
+        composer::start(&parts.federation, &parts.store, parts.defaults.clone());
         reflect::start(catalog.clone(), mpsc::channel(1).1);
         tokio::spawn(namespaces::keep(catalog.clone()));
     }

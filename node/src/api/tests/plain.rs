@@ -160,7 +160,11 @@ async fn objects_of_an_application_are_read_and_watched_but_not_written() {
 async fn a_viewer_finds_no_secret_in_the_application_or_its_history() {
     let node = Node::with_plain_objects().await;
     let parts = &node.shared.parts;
-    krake_node_objects::plain::composer::start(&parts.federation, &parts.store);
+    krake_node_objects::plain::composer::start(
+        &parts.federation,
+        &parts.store,
+        parts.defaults.clone(),
+    );
     let secrets = format!("{CORE}/secrets");
     let secret = core("Secret", "db", "data", &json!({"password": "c3dvcmRmaXNo"}));
     node.create(&secrets, &secret).await;

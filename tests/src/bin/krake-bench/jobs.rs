@@ -1,5 +1,7 @@
 //! Plain Jobs at five embedded sites. All times are those of the pods in the sites' clusters.
 
+mod arrays;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -38,6 +40,9 @@ pub struct JobOptions {
     /// jobs: seconds for which a Job runs
     #[arg(long, value_name = "N", default_value_t = 20)]
     job_seconds: u64,
+    /// jobs: the indexes of an array [default: as the row says]
+    #[arg(long, value_name = "N")]
+    indexes: Option<usize>,
     /// jobs: play a CSV with the columns cpu_milli, creation_time, scheduled_time and deletion_time
     #[arg(long, value_name = "FILE")]
     trace: Option<PathBuf>,
@@ -62,6 +67,12 @@ enum Row {
     Gangs,
     /// The site of such a Job is killed.
     Regroup,
+    /// The makespan of one Job with 2,000 indexes, on real Kubernetes.
+    Array,
+    /// The same, and a site is killed halfway.
+    ArrayLoss,
+    /// The rate of 10,000 short indexes, and that in one cluster.
+    ArrayRate,
     /// A team with plain Jobs beside one whose Jobs stay with their namespace.
     Tied,
     /// 2,000 Jobs, while the leader of their shard is killed.
@@ -131,8 +142,11 @@ fn gaps(runs: &[Run]) -> Vec<f64> {
 }
 
 impl Lab {
-    async fn new(options: &JobOptions) -> Self {
-        let net = Testnet::up(&["--sites", "5"]);
+    async fn new(options: &JobOptions, row: Option<Row>) -> Self {
+        let net = match row {
+            Some(Row::Array | Row::ArrayLoss | Row::ArrayRate) => arrays::testnet(),
+            _ => Testnet::up(&["--sites", "5"]),
+        };
         let mut machines = Vec::new();
         for site in net.sites() {
             let list: Value =
@@ -587,12 +601,15 @@ pub async fn run(options: &JobOptions) {
     } else {
         &options.rows
     } {
-        let lab = Lab::new(options).await;
+        let lab = Lab::new(options, Some(*row)).await;
         match row {
             Row::Sweep => lab.sweep("Jobs", job).await,
             Row::Pods => lab.sweep("Pods", pod).await,
             Row::Gangs => lab.gangs().await,
             Row::Regroup => lab.regroup().await,
+            Row::Array => lab.array(options.indexes.unwrap_or(2000)).await,
+            Row::ArrayLoss => lab.array_loss(options.indexes.unwrap_or(2000)).await,
+            Row::ArrayRate => lab.array_rate(options.indexes.unwrap_or(10_000)).await,
             Row::Tied => lab.tied().await,
             Row::Leader => lab.leader().await,
             Row::Freed => lab.freed().await,
@@ -605,7 +622,7 @@ pub async fn run(options: &JobOptions) {
         }
     }
     if let Some(pods) = trace {
-        Lab::new(options)
+        Lab::new(options, None)
             .await
             .play(&pods, options.trace_load)
             .await;

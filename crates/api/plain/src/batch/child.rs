@@ -80,6 +80,16 @@ impl Inheritance {
         }
     }
 
+    /// Whether a Job starts again after the loss of its site.
+    pub fn fails_over(&self) -> bool {
+        self.spec["failover"]["mode"] != "never"
+    }
+
+    /// Whether no Job waits for a better hour.
+    pub const fn starts_now(&self) -> bool {
+        self.starts_now
+    }
+
     /// The spec of a Job's Application, without its source.
     pub fn spec(&self, job: &Value, old: Option<&Value>) -> Value {
         let mut spec = self.spec.clone();

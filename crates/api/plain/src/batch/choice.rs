@@ -100,7 +100,7 @@ pub struct Free {
 
 impl Free {
     /// Takes the capacity for a Job, if it is certain to be there.
-    fn take(&mut self, job: &Value) -> bool {
+    pub fn take(&mut self, job: &Value) -> bool {
         let (mut left, all) = (self.clone(), all_pods(job).unwrap_or_default());
         let fits = !all.is_empty() && all.iter().all(|pods| left.take_pods(pods));
         if fits {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use krake_model::Viewed as _;
 use krake_model::application::{ApplicationStatus, CopyRole, CopyState};
-use krake_model::condition::ConditionType;
+use krake_model::condition::{ConditionType, Reason};
 use krake_model::keys::REQUIRE;
 use krake_model::keys::{DURATION, FINISH_WITHIN};
 use krake_workload::digest;
@@ -21,7 +21,7 @@ use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::barred::Barred;
-use super::width;
+use super::{Placed, array, width};
 
 /// The Applications without a site that each class of Jobs has.
 pub const WAITING_OF_CLASS: usize = 16;
@@ -58,6 +58,21 @@ pub struct Job {
     pub lingers: bool,
     /// The pods that it asks for.
     pub width: u64,
+    /// What it has to do with arrays.
+    pub role: Role,
+}
+
+/// What a Job has to do with [arrays](mod@super::array).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// Nothing.
+    Single,
+    /// It is an Indexed Job that runs at one site.
+    Whole,
+    /// Its parts run in its place, so it gets no Application.
+    Split,
+    /// It is such a part.
+    Part,
 }
 
 impl Job {
@@ -86,6 +101,12 @@ impl Job {
             width: width::of(job),
             is_over: has_ended(job) || job.view().is_deleted(),
             progress: Progress::of_plain(job),
+            role: match Placed::of(job) {
+                Some(Placed::Split) => Role::Split,
+                _ if array::is_part(job) => Role::Part,
+                _ if array::is_array(job) => Role::Whole,
+                _ => Role::Single,
+            },
         }
     }
 }
@@ -99,6 +120,8 @@ pub struct Child {
     pub is_deleted: bool,
     /// Whether it has a site.
     pub is_placed: bool,
+    /// Whether its owner has found no site with capacity for it.
+    pub is_turned_down: bool,
     /// Whether no site can ever run it.
     pub is_barred: bool,
     /// Its site.
@@ -141,6 +164,11 @@ impl Child {
             job: job.and_then(origin).unwrap_or_default().0.to_owned(),
             is_deleted: application.view().is_deleted(),
             is_placed: application.app_view().active().next().is_some(),
+            is_turned_down: application
+                .view()
+                .conditions()
+                .iter()
+                .any(|one| one["reason"] == Reason::Unplaceable),
             is_barred: status["noSiteAdmits"] == true,
 
             site: application
@@ -171,10 +199,11 @@ pub fn summary(
     children: &BTreeMap<&str, &Child>,
     barred: &Barred,
 ) -> Option<String> {
-    let progress = jobs.values().map(|job| job.progress).min()?;
+    let whole = jobs.values().filter(|job| job.role != Role::Part);
+    let progress = whole.map(|job| job.progress).min()?;
     let troubled = jobs.iter().filter_map(|(name, job)| {
         let trouble = match job.progress {
-            Progress::Failed => Trouble::Failed,
+            Progress::Failed if job.role != Role::Part => Trouble::Failed,
             _ if job.is_over => return None,
             Progress::Waiting if barred.has(job) => Trouble::Barred,
             _ => children.get(name)?.trouble?,
@@ -217,9 +246,9 @@ pub fn plan<'a>(
         BTreeMap::<&str, usize>::new(),
     );
     for (name, child) in children.iter().filter(|(_, child)| !child.is_deleted) {
-        let job = jobs
-            .get(name)
-            .filter(|job| job.uid == child.job && (!job.is_over || job.lingers));
+        let job = jobs.get(name).filter(|job| {
+            job.uid == child.job && job.role != Role::Split && (!job.is_over || job.lingers)
+        });
         match job.filter(|job| child.is_placed || job.progress != Progress::Suspended) {
             None => {
                 plan.deleted.push(name);
@@ -236,6 +265,7 @@ pub fn plan<'a>(
     let mut next = Vec::from_iter(jobs.iter().filter(|(name, job)| {
         let is_hopeless = has_barred_enough && barred.contains_key(&*job.class);
         !(job.is_over
+            || job.role == Role::Split
             || job.progress == Progress::Suspended
             || is_hopeless
             || children.contains_key(*name))

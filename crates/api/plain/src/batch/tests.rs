@@ -221,6 +221,7 @@ fn open(class: &str, priority: i64, created: u64) -> Job {
         is_over: false,
         lingers: false,
         width: 1,
+        role: super::dispatch::Role::Single,
         progress: Progress::Waiting,
     }
 }

@@ -189,7 +189,7 @@ pub(super) fn condition<'a>(status: &'a Value, name: &str) -> Option<&'a Value> 
 }
 
 /// Adds a condition, or replaces the one of its type.
-pub(super) fn put_condition(status: &mut Value, new: Value) {
+pub(crate) fn put_condition(status: &mut Value, new: Value) {
     let mut all = list(status, "conditions").to_vec();
     match all.iter_mut().find(|old| old["type"] == new["type"]) {
         Some(old) => *old = new,

@@ -8,6 +8,7 @@ use krake_model::Viewed as _;
 use krake_model::jobs::JobKind;
 use krake_model::keys::PLACED;
 use krake_model::keys::REQUIRE;
+use krake_model::keys::SPLIT;
 use krake_model::keys::{
     DURATION, PREEMPTIBLE, PRIORITY, RUN_ONCE, STOPPED, WAITING, WITH_NAMESPACE,
 };
@@ -166,6 +167,11 @@ impl<'a> JobSettings<'a> {
     /// Whether it has to run at the site of its namespace.
     pub fn is_with_namespace(self) -> bool {
         flag(self.0, WITH_NAMESPACE) == Ok(Some(true))
+    }
+
+    /// Whether its user allows or forbids that it runs at several sites.
+    pub fn split(self) -> Option<bool> {
+        flag(self.0, SPLIT).ok()?
     }
 
     /// The constraints that it adds to those of its namespace.

@@ -3,8 +3,27 @@
 use krake_answers::decisions::JobWhy;
 use krake_model::AppKey;
 use krake_model::command::Action;
+use krake_model::jobs::ArrayProgress;
 
 use super::brief::paragraph;
+
+/// Such as `6120 of 10000 done, 240 run at 4 sites, 3 failed`, with its expected end.
+fn progress(array: &ArrayProgress) -> String {
+    let mut text = format!("{} of {} done", array.done, array.total);
+    let sites = Vec::from_iter(array.sites.iter().filter(|one| one.running > 0));
+    match sites[..] {
+        [] => {}
+        [only] => text += &format!(", {} run at {}", array.running, only.site),
+        _ => text += &format!(", {} run at {} sites", array.running, sites.len()),
+    }
+    text.extend((array.failed > 0).then(|| format!(", {} failed", array.failed)));
+    text.extend(
+        array
+            .ends
+            .map(|at| format!("; ends about {}", at.to_seconds_string())),
+    );
+    text
+}
 
 /// `rest` is the explanation of the Application that runs the Job, with a headline of its own.
 pub(super) fn text(app: &AppKey, job: &JobWhy, rest: Option<&str>) -> String {
@@ -17,7 +36,9 @@ pub(super) fn text(app: &AppKey, job: &JobWhy, rest: Option<&str>) -> String {
     );
     let mut text = paragraph("", &headline);
     let logs = (job.state == "has failed" && !job.has_no_output).then(|| app.command(Action::Logs));
+    let indexes = job.array.as_ref().map(progress);
     for (label, line) in [
+        ("indexes", indexes.as_ref()),
         ("waits", job.waits.as_ref()),
         ("cause", job.cause.as_ref()),
         ("placed", Some(&job.placed)),

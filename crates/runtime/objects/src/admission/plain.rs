@@ -4,6 +4,7 @@ use krake_kube_api::managed::BEFORE_FIRST_APPLY;
 use krake_kube_api::{ApiError, Cause, Kind};
 use krake_model::ids::is_dns_label;
 use krake_model::jobs::{JobKind, title_of};
+use krake_model::keys::ARRAY;
 use krake_model::keys::{ASSIGNED, PLACED, REFUSED, SITE};
 use krake_model::keys::{PART, SITES};
 use krake_model::plain::{APP, app_of};
@@ -141,7 +142,7 @@ pub(super) fn schema(catalog: &Catalog, write: &mut Write<'_>) -> Result<(), Api
     }
     keep_annotations(&OURS, write.old, write.object);
     if write.has_end() {
-        keep_annotations(&[PART, PLACED, SITE, SITES], write.old, write.object);
+        keep_annotations(&[ARRAY, PART, PLACED, SITE, SITES], write.old, write.object);
     }
     if write.is_job() {
         // The Job that its client has read may have had another site.

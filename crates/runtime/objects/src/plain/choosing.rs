@@ -10,6 +10,7 @@ use krake_node_catalog::clock::now;
 use krake_node_catalog::records::{self, RecordError};
 use krake_node_federation::federation::Federation;
 use krake_owner::world::World as _;
+use krake_placement::decide::SiteState;
 use krake_plain::batch::child::active_site;
 use krake_plain::batch::choice::{Chooser, Free, Home};
 use krake_plain::batch::{Placed, Tie};
@@ -86,16 +87,21 @@ fn home(federation: &Federation, namespace: &str, contents: &Contents) -> Option
     let (moment, jobs) = (federation.moment(), krake_workload::jobs::JOB);
     let mut backends = moment.sites().iter();
     let state = backends.find(|one| one.target.site == site && one.kinds.contains(jobs))?;
-    let room = state.room.as_deref();
     if state.metrics.get(POWER_LIMIT).is_some() {
         // A Job that stays would wait for the limit, although another site might have power.
         return Some(Home::OneOfSeveral(Free::default()));
     }
-    Some(Home::OneOfSeveral(Free {
-        all: state.free,
-        largest: room.map_or(state.free, |room| room.largest),
+    Some(Home::OneOfSeveral(free_at(state)))
+}
+
+/// What a site has free, by its report.
+pub(super) fn free_at(site: &SiteState) -> Free {
+    let room = site.room.as_deref();
+    Free {
+        all: site.free,
+        largest: room.map_or(site.free, |room| room.largest),
         others: room.map(|room| room.others.clone()).unwrap_or_default(),
-    }))
+    }
 }
 
 /// The result of one round of decisions.

@@ -29,7 +29,7 @@ use krake_plain::batch::width;
 use krake_plain::batch::{Placed, choice};
 use krake_plain::bundle;
 use krake_plain::compose::{self, Contents, Step};
-use krake_spec::{MANIFEST_BYTES_MAX, PLAIN_OBJECTS_MAX};
+use krake_spec::{Defaults, MANIFEST_BYTES_MAX, PLAIN_OBJECTS_MAX};
 use krake_workload::jobs::peers::selects;
 use krake_workload::possible::Content;
 use krake_workload::restricted;
@@ -67,7 +67,7 @@ struct Composer {
 }
 
 /// Starts the controller, the one for Jobs that are placed by themselves, and the collector.
-pub fn start(federation: &Federation, store: &Arc<CatalogStore>) {
+pub fn start(federation: &Federation, store: &Arc<CatalogStore>, defaults: Defaults) {
     let composer = Arc::new(Composer {
         catalog: federation.catalog.clone(),
         seals: Arc::clone(&federation.seals),
@@ -77,7 +77,7 @@ pub fn start(federation: &Federation, store: &Arc<CatalogStore>) {
         queue: Queue::default(),
     });
     controller::start(&federation.catalog, &composer);
-    dispatcher::start(federation, store);
+    dispatcher::start(federation, store, defaults);
     collector::start(federation, store);
 }
 

@@ -21,9 +21,10 @@ use krake_node_federation::federation::Federation;
 use krake_plain::batch::barred::Barred;
 use krake_plain::batch::child::{self, Inheritance, Shared};
 use krake_plain::batch::dispatch::site_of_pods;
-use krake_plain::batch::dispatch::{Child, Job, WAITING_OF_CLASS, plan, summary};
+use krake_plain::batch::dispatch::{Child, Job, Role, WAITING_OF_CLASS, plan, summary};
 use krake_plain::batch::width;
 use krake_plain::batch::{Placed, Tie};
+use krake_spec::Defaults;
 use krake_workload::jobs::JobView;
 use krake_workload::jobs::SHARED;
 use krake_workload::jobs::peers::narrowed;
@@ -32,6 +33,7 @@ use krake_workload::shipped::{has_ended, origin};
 use parking_lot::Mutex;
 use serde_json::Value;
 
+use super::arrays::Arrays;
 use super::composer::write_application;
 use super::jobs;
 use crate::store::CatalogStore;
@@ -69,15 +71,17 @@ struct Known {
 struct Dispatcher {
     federation: Federation,
     store: Arc<CatalogStore>,
+    defaults: Defaults,
     known: Mutex<BTreeMap<String, Known>>,
     queue: Queue<String>,
 }
 
 /// Starts the controller.
-pub(super) fn start(federation: &Federation, store: &Arc<CatalogStore>) {
+pub(super) fn start(federation: &Federation, store: &Arc<CatalogStore>, defaults: Defaults) {
     let dispatcher = Dispatcher {
         federation: federation.clone(),
         store: Arc::clone(store),
+        defaults,
         known: Mutex::default(),
         queue: Queue::default(),
     };
@@ -101,6 +105,10 @@ fn refresh<T>(
         }
     }
     Ok(())
+}
+
+fn is_dispatched(placed: Option<Placed>) -> bool {
+    matches!(placed, Some(Placed::Alone | Placed::Split))
 }
 
 fn last_part(key: &str) -> &str {
@@ -143,7 +151,7 @@ impl Reconciler for Dispatcher {
             let is_application = key.starts_with(APPLICATIONS);
             let mut versions = change.entry.iter().chain(&change.previous);
             if is_application && name.starts_with(JOB_PREFIX)
-                || versions.any(|entry| jobs::placed(key, entry) == Some(Placed::Alone))
+                || versions.any(|entry| is_dispatched(jobs::placed(key, entry)))
                 || (is_application && name == APP || key.starts_with(OBJECTS))
                     && self.known.lock().contains_key(&namespace)
             {
@@ -161,7 +169,8 @@ impl Reconciler for Dispatcher {
         let mut known = std::mem::take(self.known.lock().entry(namespace.clone()).or_default());
         let done = self.sync(namespace, &mut known).await;
         let mut jobs = known.jobs.values().filter_map(|(_, job)| job.as_ref());
-        let is_open = !known.children.is_empty() || jobs.any(|(_, job)| !job.is_over);
+        let is_open = !known.children.is_empty()
+            || jobs.any(|(_, job)| !job.is_over || job.role == Role::Part);
         match is_open {
             true => self.known.lock().insert(namespace.clone(), known),
             false => self.known.lock().remove(namespace),
@@ -201,7 +210,7 @@ impl Dispatcher {
             &mut known.jobs,
             jobs::entries(catalog, namespace),
             |job, entry| {
-                let view = JobView::job(job).filter(|_| Placed::of(job) == Some(Placed::Alone))?;
+                let view = JobView::job(job).filter(|_| is_dispatched(Placed::of(job)))?;
                 Some((view.label(), Job::of(job, entry.created.number())))
             },
         )?;
@@ -262,6 +271,13 @@ impl Dispatcher {
             deletions.await;
             anyhow::bail!("it is not known yet where the Services of the namespace resolve");
         }
+        let arrays = Arrays {
+            federation: &self.federation,
+            defaults: &self.defaults,
+            namespace,
+            inherited: &known.common.0,
+        };
+        let tended = arrays.sync(&jobs, &children, &mut plan).await;
         let revisions = |name: &str| {
             let job = known.jobs.get(&jobs::key_of(namespace, name))?;
             let child = known
@@ -324,7 +340,7 @@ impl Dispatcher {
         deleted
             .into_iter()
             .chain(updated)
-            .chain([created.map(drop), summarized])
+            .chain([created.map(drop), summarized, tended])
             .collect()
     }
 

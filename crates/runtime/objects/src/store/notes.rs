@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use krake_kube_api::Kind;
 use krake_model::GroupId;
-use krake_model::keys::{ASSIGNED, PLACED, SITE, SITES};
+use krake_model::keys::{ARRAY, ASSIGNED, PLACED, SITE, SITES};
 use krake_node_catalog::records::{Home, Key};
 use serde_json::Value;
 
 use super::CatalogStore;
 
 /// The annotations that are notes.
-const NOTES: [&str; 4] = [ASSIGNED, PLACED, SITE, SITES];
+const NOTES: [&str; 5] = [ARRAY, ASSIGNED, PLACED, SITE, SITES];
 /// The kinds whose objects can have notes.
 const NOTED: [&str; 7] = [
     "jobs",

@@ -12,11 +12,13 @@ use krake_model::AppKey;
 use krake_model::Viewed as _;
 use krake_model::application::CopyRole;
 use krake_model::keys::ENDED_LABEL;
+use krake_model::keys::PART;
 use krake_model::keys::{APP_LABEL, OBJECT, SITE};
 use krake_model::plain::app_of;
 use krake_node_catalog::{catalog, records};
 use krake_node_objects::plain::jobs;
 use krake_node_objects::store::{derived, notes, sealed};
+use krake_plain::batch::array;
 use krake_plain::owners::Owners;
 use krake_plain::shown::{JOB_NAMES, JOB_UIDS};
 use krake_workload::shipped::has_ended;
@@ -229,6 +231,13 @@ impl Mirror {
         object["metadata"]
             .as_object_mut()
             .map(|all| all.remove("managedFields"));
+        if self.of == DependentKind::Pod
+            && object.view().label(PART).is_some()
+            && let Some(owner) = object.pointer_mut("/metadata/ownerReferences/0/name")
+            && let Some(array) = owner.as_str().and_then(array::array_of)
+        {
+            *owner = array.into();
+        }
         shown(object, app, origin)
     }
 

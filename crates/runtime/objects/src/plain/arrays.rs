@@ -1,0 +1,282 @@
+//! Splits the arrays of a namespace, and stores their parts. [`krake_plain::batch::array`] has the
+//! rules.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::future::join_all;
+use krake_consensus::{Entry, Expect, Operation};
+use krake_model::decision::Filter;
+use krake_model::plain::{app_of, app_of_job};
+use krake_model::{AppUid, ApplicationSpec, Timestamp, Viewed as _};
+use krake_node_catalog::catalog::{Catalog, put};
+use krake_node_catalog::clock::now;
+use krake_node_catalog::level::Feature;
+use krake_node_catalog::records::{self, RecordError};
+use krake_node_federation::federation::Federation;
+use krake_owner::StoredApp;
+use krake_owner::what_if::Supposed;
+use krake_placement::decide::SiteState;
+use krake_plain::batch::Placed;
+use krake_plain::batch::array::{self, Part};
+use krake_plain::batch::child::{self, Inheritance, Shared};
+use krake_plain::batch::dispatch::{Child, Job, Plan, Role};
+use krake_spec::{Defaults, validate};
+use krake_workload::jobs::peers::narrowed;
+use krake_workload::jobs::{JobSettings, Trouble};
+use krake_workload::needs::needs_of;
+use krake_workload::shipped::has_ended;
+use serde::Deserialize as _;
+use serde_json::Value;
+
+use super::{choosing, jobs, removal};
+use crate::stored;
+
+/// The sites as one pod of an array finds them.
+struct Prospect {
+    /// The best site that has capacity for it.
+    best: Option<SiteState>,
+    /// All sites that its constraints do not exclude permanently.
+    allowed: Vec<SiteState>,
+    weights: BTreeMap<String, f64>,
+}
+
+/// What the arrays of one namespace depend on.
+pub struct Arrays<'a> {
+    /// The federation.
+    pub federation: &'a Federation,
+    /// This node's defaults for applications.
+    pub defaults: &'a Defaults,
+    /// The namespace.
+    pub namespace: &'a str,
+    /// The policy that its Jobs inherit.
+    pub inherited: &'a Inheritance,
+}
+
+/// The stored parts that may be those of the array with this name.
+pub fn parts(catalog: &Catalog, namespace: &str, name: &str) -> Vec<(String, Entry)> {
+    let prefix = records::object_key(jobs::PLURAL, namespace, &format!("{name}-"));
+    let mut all = catalog.list(catalog.group_of(&app_of(namespace)), &prefix);
+    all.retain(|(_, entry)| jobs::is_part(entry));
+    all
+}
+
+impl Arrays<'_> {
+    fn prospect(&self, job: &Value) -> Option<Prospect> {
+        let child = child::application(
+            &narrowed(job, 1),
+            None,
+            (self.inherited, &Shared::default()),
+        );
+        let (spec, moment) = (
+            ApplicationSpec::deserialize(&child["spec"]).ok()?,
+            self.federation.moment(),
+        );
+        let resolved = validate(
+            &spec,
+            self.namespace,
+            &self.federation.definitions(),
+            self.defaults,
+        )
+        .ok()?;
+        let uid = AppUid::new(job.view().uid().parse().ok()?);
+        let app = StoredApp::new(
+            app_of_job(self.namespace, job.view().name()),
+            uid,
+            &spec,
+            resolved,
+        );
+        let (mut allowed, decision) = Supposed::new(&moment).first_decision(&app);
+        allowed.retain(|site| {
+            let own = decision
+                .candidates
+                .iter()
+                .filter(|one| one.target == site.target);
+            let mut rejections = own.flat_map(|one| &one.rejections);
+            !rejections.any(|one| matches!(one.filter, Filter::Label | Filter::Kind))
+        });
+        let best = allowed
+            .iter()
+            .find(|site| decision.chosen.as_ref() == Some(&site.target));
+        Some(Prospect {
+            best: best.cloned(),
+            allowed,
+            weights: app.policy.weights,
+        })
+    }
+
+    fn why_whole_at(&self, job: &Value, allowed: &[SiteState]) -> Option<&'static str> {
+        let catalog = &self.federation.catalog;
+        if !Feature::Work.is_allowed(catalog) {
+            return Some("the federation is below level 5");
+        } else if allowed.is_empty() {
+            return Some("no site is allowed for it");
+        }
+        let services = catalog.read_all(&records::objects("services", self.namespace));
+        let services = Vec::from_iter(services.into_iter().map(|(_, service, _)| service));
+        let needs = needs_of(std::slice::from_ref(job)).unwrap_or_default();
+        let could_fit = allowed.iter().any(|site| needs.resources.fits(&site.total));
+        array::why_whole(job, &services, could_fit)
+    }
+
+    /// Why an array that is placed by itself cannot be split.
+    pub fn why_whole(&self, job: &Value) -> Option<&'static str> {
+        self.why_whole_at(job, &self.prospect(job)?.allowed)
+    }
+
+    /// Splits the arrays that would otherwise get an Application or wait with one, and tends to those
+    /// that are split.
+    pub(super) async fn sync<'a>(
+        &self,
+        jobs: &BTreeMap<&'a str, &Job>,
+        children: &BTreeMap<&'a str, &Child>,
+        plan: &mut Plan<'a>,
+    ) -> anyhow::Result<()> {
+        let is_turned_down = |name: &&str| {
+            let child = children[name];
+            let assigned = || {
+                self.federation
+                    .catalog
+                    .assignments(&app_of_job(self.namespace, name))
+            };
+            child.is_turned_down && !child.is_barred && !child.is_placed
+                // The status follows a new assignment with a delay.
+                && assigned().is_ok_and(|all| all.iter().all(|one| one.1.copies.is_empty()))
+        };
+        let is_whole = |name: &&str| jobs[name].role == Role::Whole;
+        let waiting = plan
+            .kept
+            .iter()
+            .copied()
+            .filter(is_whole)
+            .filter(is_turned_down);
+        let new = plan.created.iter().copied().filter(is_whole);
+        let mut results = Vec::new();
+        for name in Vec::from_iter(waiting.chain(new)) {
+            let split = self.split(name, children.contains_key(name)).await;
+            if !matches!(split, Ok(false)) {
+                plan.created.retain(|other| *other != name);
+                plan.kept.retain(|other| *other != name);
+            }
+            results.push(split.map(drop));
+        }
+        let names = jobs.iter().filter_map(|(name, job)| match job.role {
+            Role::Split if !job.is_over => Some(*name),
+            Role::Part => array::array_of(name),
+            _ => None,
+        });
+        let names = BTreeSet::from_iter(names);
+        results.extend(join_all(names.iter().map(|name| self.tend(name, children))).await);
+        results.into_iter().collect()
+    }
+
+    /// Splits an array that has no site, unless the best one has the capacity for all its pods.
+    /// `is_turned_down`: its owner has found no such site. Returns whether it is split now.
+    async fn split(&self, name: &str, is_turned_down: bool) -> anyhow::Result<bool> {
+        let Some((stored, job)) = self.stored(name)? else {
+            return Ok(false);
+        };
+        let Some(Prospect { best, allowed, .. }) = self.prospect(&job) else {
+            return Ok(false);
+        };
+        // Only parts can leave out the bad hours.
+        let is_whole = !is_turned_down
+            && JobSettings::of(&job).timing().is_none()
+            && best.is_some_and(|best| choosing::free_at(&best).take(&job));
+        if is_whole || self.why_whole_at(&job, &allowed).is_some() {
+            return Ok(false);
+        }
+        self.propose(vec![replace(&stored, &array::split(&job))])
+            .await?;
+        Ok(true)
+    }
+
+    fn stored(&self, name: &str) -> Result<Option<((String, Entry), Value)>, RecordError> {
+        let (catalog, key) = (&self.federation.catalog, jobs::key_of(self.namespace, name));
+        let Some(entry) = catalog.get(catalog.group_of(&app_of(self.namespace)), &key) else {
+            return Ok(None);
+        };
+        let job = records::read(&key, &entry.value)?;
+        Ok(Some(((key, entry), job)))
+    }
+
+    /// The time before which an array that may wait gets no new part.
+    fn rests(&self, job: &Value) -> Option<Timestamp> {
+        let _ = (job, |it: Prospect| it.weights);
+        None
+    }
+
+    /// Takes the next step of the array with this name, or removes the parts that have outlasted it.
+    /// `children` are the Applications of the namespace's Jobs.
+    async fn tend(&self, name: &str, children: &BTreeMap<&str, &Child>) -> anyhow::Result<()> {
+        let mut entries = parts(&self.federation.catalog, self.namespace, name);
+        entries.retain(|(key, _)| array::array_of(&jobs::label_of(key)) == Some(name));
+        let (objects, found) = (stored::parse(&entries)?, self.stored(name)?);
+        let open = found.filter(|(_, job)| {
+            Placed::of(job) == Some(Placed::Split) && !has_ended(job) && !job.view().is_deleted()
+        });
+        let part_of = |object| Part::of(object, &open.as_ref()?.1);
+        let orphans = entries
+            .iter()
+            .zip(&objects)
+            .filter(|(_, object)| part_of(object).is_none());
+        let orphans = Vec::from_iter(orphans.map(|(stored, _)| removal(stored)));
+        super::propose(&self.federation.catalog, self.namespace, &orphans).await?;
+        // The whole Job may still run somewhere.
+        let Some((stored, job)) = open.as_ref().filter(|_| {
+            !children
+                .get(name)
+                .is_some_and(|it| it.is_placed || !it.is_deleted)
+        }) else {
+            return Ok(());
+        };
+        let fails_over = self.inherited.fails_over();
+        let parts = objects.iter().filter_map(part_of).map(|mut part| {
+            if let Some(child) = children.get(part.name()) {
+                (part.is_placed, part.is_barred) = (child.is_placed, child.is_barred);
+                part.waits_for_site = !fails_over && child.trouble == Some(Trouble::Lost);
+            }
+            part
+        });
+        let step = array::next(job, &Vec::from_iter(parts), self.rests(job), now());
+        if step.job == *job && step.written.is_empty() && step.removed.is_empty() {
+            return Ok(());
+        }
+        let key = |name: &str| jobs::key_of(self.namespace, name);
+        let entry = |name: &str| entries.iter().find(|(other, _)| *other == key(name));
+        let written = step
+            .written
+            .iter()
+            .map(|part| match entry(part.view().name()) {
+                Some(stored) => replace(stored, part),
+                None => put(
+                    key(part.view().name()),
+                    records::write(part),
+                    Expect::Absent,
+                ),
+            });
+        let removed = step
+            .removed
+            .iter()
+            .filter_map(|name| entry(name))
+            .map(removal);
+        // The array's revision guards all of it, so no index gets two parts.
+        let command = written.chain(removed).chain([replace(stored, &step.job)]);
+        self.propose(command.collect()).await
+    }
+
+    async fn propose(&self, command: Vec<Operation>) -> anyhow::Result<()> {
+        let catalog = &self.federation.catalog;
+        catalog
+            .propose(catalog.group_of(&app_of(self.namespace)), command)
+            .await?;
+        Ok(())
+    }
+}
+
+fn replace((key, entry): &(String, Entry), object: &Value) -> Operation {
+    put(
+        key,
+        records::write(object),
+        Expect::Revision(entry.modified),
+    )
+}

@@ -11,7 +11,8 @@
 //!
 //! [`near`] is about the latency from where users are. For several sites, [`wishes`] judges each
 //! site by the others, and [`shares`] divides pods between them. [`window`] chooses the hour of a
-//! Job that may wait. [`queue`] has the messages about applications that wait for capacity.
+//! Job that may wait, and [`pauses`] the hours of one that can be interrupted. [`queue`] has the
+//! messages about applications that wait for capacity.
 //!
 //! Five more modules make the federation as a whole better than its single decisions:
 //!
@@ -26,6 +27,7 @@ pub mod decide;
 pub mod exchange;
 pub mod near;
 pub mod pace;
+pub mod pauses;
 pub mod price;
 pub mod queue;
 pub mod shares;

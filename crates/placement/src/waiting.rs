@@ -45,6 +45,8 @@ impl Waiting<'_> {
             cause: None,
             barred: false,
             uncounted: false,
+            hours: Vec::new(),
+            pauses: 0,
         }
     }
 
@@ -81,9 +83,12 @@ impl Waiting<'_> {
             Some(before) => (before.saves.clone(), before.guessed),
             None => (savings(best, definitions), best.is_guessed),
         };
+        // Runs that moved with the clock would be a write to the catalog each time.
+        let hours = best.hours.iter().filter(|_| best.at > now);
         Some(JobStatus {
             saves,
             guessed,
+            hours: hours.copied().collect(),
             ..next
         })
     }
@@ -91,7 +96,7 @@ impl Waiting<'_> {
 
 /// Whether the planned site has lost the kind of forecast that the plan rests on, as after a
 /// restart or with a failed source. The plan is then the best that is known.
-fn lacks_its_forecast(plan: &JobStatus, sites: &[SiteState]) -> bool {
+pub(crate) fn lacks_its_forecast(plan: &JobStatus, sites: &[SiteState]) -> bool {
     let planned = sites.iter().filter(|site| site.target.site == plan.site);
     let mut forecasts = planned.flat_map(|site| site.outlook.forecasts.values());
     !forecasts.any(|forecast| plan.guessed || forecast.published > 0)

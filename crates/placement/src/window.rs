@@ -12,6 +12,7 @@ use krake_spec::definitions::Definitions;
 use crate::appraisal::{Entry, appraise};
 use crate::decide::preference::{home, rank};
 use crate::decide::{Problem, SiteState, tie};
+use crate::pauses::{Hours, Span};
 
 /// What waiting must add to the score: 1 g/kWh for an application that weighs only carbon.
 pub const GAIN_MIN: f64 = 0.001;
@@ -31,10 +32,12 @@ pub struct Window {
     pub duration: Duration,
     /// A number that differs between Jobs, so that equal ones start at different times.
     pub seed: u64,
+    /// Whether it may run in several parts, with pauses between them.
+    pub is_resumable: bool,
 }
 
 impl Window {
-    fn millis(&self) -> u64 {
+    pub(crate) fn millis(&self) -> u64 {
         u64::try_from(self.duration.as_millis()).unwrap_or(u64::MAX)
     }
 
@@ -52,7 +55,7 @@ impl Window {
     }
 
     /// How far from a full hour, or from the latest start, this Job begins.
-    fn offset(&self, forecast: &Forecast) -> i64 {
+    pub(crate) fn offset(&self, forecast: &Forecast) -> i64 {
         let spread = SPREAD_MS.min(u64::from(forecast.hour_millis) / 6);
         (self.seed % spread.min(self.slack() / 8).max(1)) as i64
     }
@@ -70,6 +73,8 @@ pub struct Start {
     /// The mean of each weighted metric over the run: if it started now at the best site, and as
     /// chosen.
     pub gains: BTreeMap<String, (f64, f64)>,
+    /// The runs of a resumable Job.
+    pub hours: Vec<Span>,
 }
 
 /// A run at one site from one time.
@@ -77,6 +82,8 @@ pub struct Start {
 struct Run<'a> {
     site: &'a SiteState,
     from: Timestamp,
+    /// Its parts, if it may pause.
+    hours: Vec<Span>,
     means: BTreeMap<String, f64>,
     /// The score, less what waiting must gain.
     score: f64,
@@ -106,11 +113,7 @@ pub fn best_start<'a>(
     let latest = window.latest_start();
     let end = |from: Timestamp| from.plus_millis(window.millis().min(1 << 62) as i64);
     let total: f64 = weights.values().sum();
-    let run = |site: &'a SiteState, from| {
-        let SiteState {
-            outlook, metrics, ..
-        } = site;
-        let means = outlook.means(metrics, definitions, from, end(from));
+    let scored = |site: &'a SiteState, from, hours, means: BTreeMap<String, f64>| {
         let waiting = if from > now { GAIN_MIN } else { 0.0 };
         let (mut score, mut unclamped) = (-waiting, -waiting);
         for (metric, weight) in weights.iter().filter(|(_, weight)| **weight > 0.0) {
@@ -122,12 +125,23 @@ pub fn best_start<'a>(
         Run {
             site,
             from,
+            hours,
             means,
             score,
             unclamped,
         }
     };
+    let run = |site: &'a SiteState, from| {
+        let means = (site.outlook).means(&site.metrics, definitions, from, end(from));
+        scored(site, from, Vec::new(), means)
+    };
     let of_sites = sites.iter().filter_map(|site| {
+        if window.is_resumable {
+            let hours = Hours { site, weights, definitions, now };
+            let runs = hours.first(window);
+            let means = hours.means(&runs);
+            return Some(scored(site, runs.first()?.0, runs, means));
+        }
         let runs = times(site, now, latest).map(|from| run(site, from));
         best(runs, |run| run.unclamped)
     });
@@ -135,6 +149,7 @@ pub fn best_start<'a>(
     let at_once = best(sites.iter().map(|site| run(site, now)), |run| run.score)?;
     let outlook = &chosen.site.outlook;
     let at = match outlook.forecasts.values().next() {
+        _ if window.is_resumable => chosen.from.min(latest),
         Some(forecast) => {
             // A Job that has waited for the present hour keeps its place in it. The site's report
             // may still be that of the hour before.
@@ -151,8 +166,9 @@ pub fn best_start<'a>(
         None => now.min(latest),
     };
     let weighted = weights.iter().filter(|(_, weight)| **weight > 0.0);
+    let last = chosen.hours.last().map_or(end(chosen.from), |run| run.1);
     let mut origins = (weighted.clone())
-        .filter_map(|(metric, _)| outlook.origin(metric, definitions, end(chosen.from)));
+        .filter_map(|(metric, _)| outlook.origin(metric, definitions, last));
     let gains = weighted.filter_map(|(metric, _)| {
         let both = (*at_once.means.get(metric)?, *chosen.means.get(metric)?);
         Some((metric.clone(), both))
@@ -162,6 +178,7 @@ pub fn best_start<'a>(
         at,
         is_guessed: origins.any(|origin| origin != Origin::Published),
         gains: gains.collect(),
+        hours: chosen.hours,
     })
 }
 
@@ -193,7 +210,7 @@ pub fn start_of(problem: &Problem, window: &Window) -> Option<Start> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use std::collections::BTreeSet;
     use std::sync::Arc;
 
@@ -205,12 +222,12 @@ mod tests {
 
     const HOUR: i64 = 3_600_000;
 
-    fn at(hours: f64) -> Timestamp {
+    pub(crate) fn at(hours: f64) -> Timestamp {
         Timestamp::from_millis((hours * HOUR as f64) as i64)
     }
 
     /// A site with these values of carbon from hour 0 on, as it reports them at `now`.
-    fn site(name: &str, carbon: &[f64], now: Timestamp) -> SiteState {
+    pub(crate) fn site(name: &str, carbon: &[f64], now: Timestamp) -> SiteState {
         let steps = (0..).map(f64::from).map(at).zip(carbon.iter().copied());
         let (past, future): (Vec<_>, Vec<_>) = steps.partition(|(time, _)| *time <= now);
         let present = past.last().unwrap().1;
@@ -234,6 +251,7 @@ mod tests {
             deadline: at(0.5 + within),
             duration: Duration::from_secs(2 * 3600),
             seed,
+            is_resumable: false,
         }
     }
 

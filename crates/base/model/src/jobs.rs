@@ -156,7 +156,7 @@ pub struct JobStatus {
     pub state: JobState,
     /// The beginning of its window.
     pub submitted: Timestamp,
-    /// When it has started, or is planned to start.
+    /// When it has started, or is planned to start. After a pause, this is about its new run.
     pub start: Timestamp,
     /// When it has to be finished. Equals `submitted` for a Job that has no window.
     pub deadline: Timestamp,
@@ -181,9 +181,26 @@ pub struct JobStatus {
     /// Whether its quota leaves it out, because it was barred. It needs that quota again to start.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub uncounted: bool,
+    /// The past and the planned runs of a resumable Job, each with its beginning and its end.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(with = "Vec<Vec<Timestamp>>")]
+    pub hours: Vec<(Timestamp, Timestamp)>,
+    /// How often it has paused for better hours. It has a pause now if it is also `Waiting`.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub pauses: u32,
+}
+
+#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+const fn is_zero(count: &u32) -> bool {
+    *count == 0
 }
 
 impl JobStatus {
+    /// The runs that have ended before its `start`.
+    pub fn earlier_runs(&self) -> impl Iterator<Item = (Timestamp, Timestamp)> {
+        self.hours.iter().copied().filter(|run| run.0 < self.start)
+    }
+
     /// Tells it from an earlier Job of the same name.
     pub fn id(&self) -> String {
         format!("{}@{}", self.name, self.submitted.to_seconds_string())

@@ -86,6 +86,8 @@ keys! {
             "it [waits for the best hour](../jobs.md), and has to be finished in this time",
         DURATION("krake.dev/duration", "Job, CronJob", User(Time)):
             "it counts as running for this long",
+        RESUMABLE("krake.dev/resumable", "Job", User(Flag)):
+            "it continues from its checkpoints, so it [pauses in bad hours](../jobs.md#jobs-that-may-pause)",
         START_NOW("krake.dev/start-now", "Application",
             User(Text("`\"true\"`, or Jobs that `krakectl start` names"))):
             "they [stop waiting](../jobs.md#starting-a-job-now)",

@@ -70,6 +70,7 @@ impl Planner<'_> {
             deadline,
             duration: timing.duration_in(length, job.measured),
             seed: seed(self.assignment.uid, &job.name),
+            is_resumable: timing.is_resumable,
         })
     }
 
@@ -94,6 +95,7 @@ impl Planner<'_> {
                 deadline: job.created,
                 duration: Duration::ZERO,
                 seed: 0,
+                is_resumable: false,
             }),
             shown: &self.orders.shown,
             start_now: &self.orders.start_now,

@@ -55,6 +55,7 @@ fn most_urgent<'a>(app: &'a StoredApp) -> Option<(&'a JobOutline, Window)> {
             deadline: app.created.plus_millis(timing.within.as_millis() as i64),
             duration: timing.duration_in(timing.within, None),
             seed: seed(app.uid, &job.name),
+            is_resumable: timing.is_resumable,
         };
         Some((job, window))
     };
@@ -183,6 +184,7 @@ pub fn anticipate(app: &StoredApp, problem: &mut Problem) {
         deadline: submitted.plus_millis(within.as_millis() as i64),
         duration,
         seed: 0,
+        is_resumable: false,
     };
     let (weights, definitions) = (&problem.policy.weights, &problem.definitions);
     for site in problem.sites.iter_mut().filter(|_| chooses) {

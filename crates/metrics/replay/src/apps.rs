@@ -128,6 +128,7 @@ impl Played {
             let timing = timings.into_iter().flatten().reduce(|one, other| Timing {
                 within: one.within.min(other.within),
                 duration: one.duration.max(other.duration),
+                is_resumable: false,
             });
             Task {
                 size: size_of(jobs),
@@ -342,6 +343,7 @@ impl Played {
                     deadline: submitted.plus_millis(millis(within)),
                     duration,
                     seed: (submitted.as_millis() as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32,
+                    is_resumable: false,
                 });
             }
         }

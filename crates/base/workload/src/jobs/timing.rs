@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use krake_model::keys::{DURATION, FINISH_WITHIN};
+use krake_model::keys::{DURATION, FINISH_WITHIN, RESUMABLE};
 use krake_model::{Timestamp, Viewed as _};
 use serde_json::{Value, json};
 
 use super::{JobKind, JobView, is_batch, is_passive, next_run};
 
-use crate::annotations::time;
+use crate::annotations::{flag, time};
 use crate::digest;
 use crate::needs::kind_of;
 use crate::pods::spec_in;
@@ -23,6 +23,33 @@ pub struct Timing {
     pub within: Duration,
     /// The value of [`DURATION`].
     pub duration: Option<Duration>,
+    /// Whether it has [`RESUMABLE`], and all that this needs.
+    pub is_resumable: bool,
+}
+
+/// Whether a Job may pause.
+///
+/// # Errors
+/// Why its annotation [`RESUMABLE`] has no effect.
+fn is_resumable(manifest: &Value) -> Result<bool, String> {
+    let (spec, of_runs) = (&manifest["spec"], &manifest["spec"]["jobTemplate"]);
+    let templates = [&spec["template"], of_runs, &of_runs["spec"]["template"]];
+    let is_set = |object: &Value| flag(object, RESUMABLE) == Ok(Some(true));
+    let job = JobView::job(manifest).filter(|job| job.kind == JobKind::Job);
+    let why = match job {
+        _ if templates.into_iter().any(is_set) => {
+            "has no effect in a template: put it in `metadata.annotations` of a Job itself".into()
+        }
+        _ if !is_set(manifest) => return Ok(false),
+        None => "has an effect only on a Job of `batch/v1`, which its site can suspend".into(),
+        Some(job) if job.is_queued() => "has no effect on a Job that Kueue suspends".into(),
+        Some(job) if job.settings().is_hook() => "has no effect on a hook".into(),
+        Some(_) if manifest.view().has(FINISH_WITHIN) && manifest.view().has(DURATION) => {
+            return Ok(true);
+        }
+        Some(_) => format!("needs {FINISH_WITHIN} and {DURATION}, such as 48h and 24h"),
+    };
+    Err(format!("{RESUMABLE} {why}"))
 }
 
 fn is_annotated(object: &Value) -> bool {
@@ -52,6 +79,7 @@ impl Timing {
                 "{FINISH_WITHIN} and {DURATION} have no effect here: put them in `metadata.annotations` of a Job or CronJob itself"
             ));
         }
+        is_resumable(manifest)?;
         Self::in_annotations(manifest)
     }
 
@@ -63,7 +91,7 @@ impl Timing {
                 humantime::format_duration(duration),
                 humantime::format_duration(within)
             )),
-            (Some(within), duration) => Ok(Some(Self { within, duration })),
+            (Some(within), duration) => Ok(Some(Self { within, duration, is_resumable: is_resumable(object) == Ok(true) })),
         }
     }
 
@@ -171,6 +199,31 @@ mod tests {
             let error = Timing::read(&manifest).unwrap_err();
             assert!(error.contains(why), "{error}");
             assert_eq!(Timing::of(&manifest), None);
+        }
+    }
+
+    #[test]
+    fn only_a_job_with_a_window_and_a_duration_that_its_site_suspends_is_resumable() {
+        let resumable = |mut job: Value| {
+            job["metadata"]["annotations"][RESUMABLE] = "true".into();
+            job
+        };
+        let good = resumable(job("48h", "24h"));
+        assert!(Timing::read(&good).unwrap().unwrap().is_resumable);
+        let [mut cron, mut queued, mut nested] = [good.clone(), good, job("48h", "24h")];
+        cron["kind"] = "CronJob".into();
+        queued["metadata"]["labels"][crate::jobs::QUEUE_NAME] = "lab".into();
+        nested["spec"]["template"] = resumable(json!({}));
+        for (manifest, why) in [
+            (resumable(job("48h", ())), "needs krake.dev/finish-within and"),
+            (resumable(job((), "1h")), "needs krake.dev/finish-within and"),
+            (cron, "only on a Job"),
+            (queued, "Kueue"),
+            (nested, "in a template"),
+        ] {
+            let error = Timing::read(&manifest).unwrap_err();
+            assert!(error.contains(why), "{error}");
+            assert!(Timing::of(&manifest).is_none_or(|timing| !timing.is_resumable));
         }
     }
 

@@ -82,10 +82,14 @@ keys! {
             "it [runs at the site of its namespace](jobs.md#which-jobs-stay-with-their-namespace)",
         REQUIRE("krake.dev/require", "plain Job", User(Text("constraints, with commas"))):
             "it runs only where they hold, [beside those of its namespace](jobs.md#constraints-of-one-job)",
+        SPLIT("krake.dev/split", "plain Indexed Job", User(Flag)):
+            "whether it [may run at several sites](jobs.md#arrays)",
         FINISH_WITHIN("krake.dev/finish-within", "Job, CronJob", User(Time)):
             "it [waits for the best hour](../jobs.md), and has to be finished in this time",
         DURATION("krake.dev/duration", "Job, CronJob", User(Time)):
             "it counts as running for this long",
+        RESUMABLE("krake.dev/resumable", "Job", User(Flag)):
+            "it continues from its checkpoints, so it [pauses in bad hours](../jobs.md#jobs-that-may-pause)",
         START_NOW("krake.dev/start-now", "Application",
             User(Text("`\"true\"`, or Jobs that `krakectl start` names"))):
             "they [stop waiting](../jobs.md#starting-a-job-now)",
@@ -149,7 +153,9 @@ keys! {
         RUN_TIME("krake.dev/run-time", "plain Job with `activeDeadlineSeconds`", Krake(Annotation)):
             "the milliseconds of its earlier attempts, and the start of this one; stored, but not \
             shown",
-        // A list has such a Job only if it selects by this label, or by its name.
+        ARRAY("krake.dev/array", "plain Indexed Job", Krake(Annotation)):
+            "what its ended parts have done, as JSON; stored, but not shown",
+        // A list has such a Job only if it selects by this label.
         PART("krake.dev/part", "plain Job, and its pods", Krake(LabelAndAnnotation)):
             "it is a part of an array: its identity; its indexes",
         // If a Job has failed, its name follows.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use itertools::Itertools as _;
 use krake_model::Viewed as _;
 use krake_model::keys::{PREEMPTIBLE, REQUIRE};
-use krake_tests::apps::{ctl, node};
+use krake_tests::apps::node;
 use krake_tests::jobs::{Runs, job, tied};
 use krake_tests::sealed::{User, holders};
 use krake_tests::{Testnet, succeeded, wait_for};
@@ -59,8 +59,9 @@ fn a_preempted_job_continues_at_its_site_with_its_logs() {
     has_done(net, "counted", 2);
     limit(net, 1);
     until("both are shown without pods", || {
-        let table = String::from_utf8(ctl(net, "get jobs").stdout).unwrap();
-        table.matches("Waiting").count() == 2 && runs.all().iter().all(|run| run.end.is_some())
+        let is_idle = |job: &Value| job["status"]["active"].is_null();
+        items(node(net), "jobs").iter().all(is_idle)
+            && runs.all().iter().all(|run| run.end.is_some())
     });
     assert!(shown(net, "indexed")["status"]["succeeded"].as_u64() >= Some(2));
     let pods = items(node(net), "pods");
@@ -169,7 +170,9 @@ fn a_sealed_job_skips_its_finished_indexes_and_ends_at_its_deadline() {
     limit(net, 1);
     until("it waits", || status()["active"].is_null());
     // The cluster forgets what the Job has done, so only the catalog knows it.
-    succeeded(&node(net).cluster(&["delete", "jobs", "array", "-n", "krake-vault"]));
+    let found = node(net).cluster_get(&["jobs", "-A"]).unwrap();
+    let place = found["items"][0].view().namespace();
+    node(net).delete_in_cluster(&format!("/apis/batch/v1/namespaces/{place}/jobs/array"));
     limit(net, 100_000);
     until("it has failed", || {
         status().to_string().contains("all its attempts")

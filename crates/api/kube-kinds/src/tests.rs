@@ -223,3 +223,17 @@ fn a_new_job_gets_labels_and_a_selector_which_an_update_may_leave_out() {
     generate_job_labels(&mut manual);
     assert_eq!(manual["spec"], json!({"manualSelector": true}));
 }
+
+#[test]
+fn a_job_without_pods_is_not_shown_as_running() {
+    use krake_kube_api::table::{Include, of_one};
+    let kind = crate::all()
+        .into_iter()
+        .find(|kind| kind.kind == "Job")
+        .unwrap();
+    let shown = [0, 1].map(|active| {
+        let job = json!({"status": {"succeeded": 12, "active": active}});
+        of_one(&kind, &job, Include::None)["rows"][0]["cells"][1].take()
+    });
+    assert_eq!(shown, ["Waiting", "Running"]);
+}

@@ -288,3 +288,27 @@ fn waiting_and_a_ttl_need_level_3() {
         refused(&ctl_with(&net, "apply", &app), &["needs level 3"]);
     }
 }
+
+#[test]
+fn an_array_that_may_wait_gets_no_part_in_bad_hours() {
+    use krake_tests::jobs::{Runs, array, job};
+
+    use crate::batches::explains;
+
+    let grid = Grid::up("1");
+    let (net, runs) = (&grid.net, Runs::record(&grid.net));
+    let waiting = |name| {
+        let mut job = array(job("default", name, 1000, Duration::from_secs(1)), 4, 2);
+        job["metadata"]["annotations"] =
+            json!({"krake.dev/finish-within": "450s", "krake.dev/duration": "20s"});
+        succeeded(&node(net).apply(&job));
+        explains(net, name, "gets no new part until");
+    };
+    waiting("patient");
+    waiting("urgent");
+    succeeded(&ctl(net, "start objects --job urgent"));
+    runs.until(4, SOON, |run| run.has_succeeded);
+    assert!(runs.all().iter().all(|run| run.name == "urgent"));
+    publish(&grid.file, 0);
+    runs.until(8, SOON, |run| run.has_succeeded);
+}

@@ -90,7 +90,7 @@ keys! {
             "it counts as running for this long",
         RESUMABLE("krake.dev/resumable", "Job", User(Flag)):
             "it continues from its checkpoints, so it [pauses in bad hours](../jobs.md#jobs-that-may-pause)",
-        START_NOW("krake.dev/start-now", "Application",
+        START_NOW("krake.dev/start-now", "Application, array",
             User(Text("`\"true\"`, or Jobs that `krakectl start` names"))):
             "they [stop waiting](../jobs.md#starting-a-job-now)",
         OFFER("krake.dev/offer", "Service", User(Text("`\"true\"`, `\"false\"`"))):

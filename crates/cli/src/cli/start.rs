@@ -4,8 +4,11 @@ use clap::Args;
 use krake_model::Viewed as _;
 use krake_model::command::Action;
 use krake_model::jobs::{JobState, JobStatus};
+use krake_model::keys::FINISH_WITHIN;
 use krake_model::keys::{JOB_LABEL, START_NOW};
 use krake_model::plain::APP;
+use krake_workload::list;
+use krake_workload::shipped::has_ended;
 use serde_json::json;
 
 use super::exit::Exit;
@@ -45,6 +48,9 @@ pub async fn run(session: &Session, arguments: &StartArgs) -> Outcome {
         let path = applications.object(&key.namespace, name);
         has_started |= start(session, arguments, (app, &path), &title).await?;
     }
+    if key.name == APP {
+        has_started |= start_arrays(session, arguments, &key.namespace, &apps).await?;
+    }
     if has_started {
         return Ok(());
     }
@@ -56,6 +62,42 @@ pub async fn run(session: &Session, arguments: &StartArgs) -> Outcome {
     Err(Report::new(Exit::NotFound, "not-found", message)
         .help(help)
         .into())
+}
+
+/// Ends the waiting of the arrays that run in parts, and so have none of these Applications.
+async fn start_arrays(
+    session: &Session,
+    arguments: &StartArgs,
+    namespace: &str,
+    apps: &[serde_json::Value],
+) -> Outcome<bool> {
+    let path = format!("/apis/batch/v1/namespaces/{}/jobs", encode(namespace));
+    let mut arrays = session.client.list(&path, false).await?.items;
+    arrays.retain(|job| {
+        let (view, name) = (job.view(), job.view().name());
+        let is_planned = |app: &serde_json::Value| {
+            list(&app["status"], "jobs")
+                .iter()
+                .any(|one| one["name"] == name)
+        };
+        job["spec"]["completionMode"] == "Indexed"
+            && view.has(FINISH_WITHIN)
+            && !view.has(START_NOW)
+            && !has_ended(job)
+            && arguments.job.as_ref().is_none_or(|meant| meant == name)
+            && !apps.iter().any(is_planned)
+    });
+    for name in arrays.iter().map(|job| job.view().name()) {
+        let patch = json!({"metadata": {"annotations": {START_NOW: "true"}}});
+        session
+            .client
+            .merge(&format!("{path}/{name}"), &patch)
+            .await?;
+        session.ui.out(&format!(
+            "Job/{name} of {namespace} no longer waits for better hours"
+        ))?;
+    }
+    Ok(!arrays.is_empty())
 }
 
 /// Ends the waiting of the Jobs that are meant in one Application. Returns whether it has any.

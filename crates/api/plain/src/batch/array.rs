@@ -10,8 +10,10 @@ mod status;
 mod tests;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use krake_model::jobs::{ArrayProgress, ArraySite};
+use krake_model::keys::START_NOW;
 use krake_model::keys::{ARRAY, SITE, SITES};
 use krake_model::{Timestamp, Viewed as _};
 use krake_workload::jobs::indexes::Indexes;
@@ -185,9 +187,11 @@ fn schedule(job: &Value, open: &[&Part<'_>], tally: &mut Tally) -> Vec<Value> {
     let (mut left, mut written) = (most, Vec::new());
     for part in open.iter().filter(|part| !part.is_over()) {
         // The others go on without a part that waits for its site.
-        let pods = part
-            .pods()
-            .min(if part.waits_for_site { most } else { left });
+        let pods = part.pods().min(match part {
+            _ if part.waits_for_site => most,
+            _ if !part.is_placed && tally.rests.is_some() => 0,
+            _ => left,
+        });
         left -= if part.waits_for_site { 0 } else { pods };
         written.extend(part.following(job, pods, is_suspended));
     }
@@ -220,6 +224,27 @@ fn schedule(job: &Value, open: &[&Part<'_>], tally: &mut Tally) -> Vec<Value> {
         written.push(part::new(job, tally.parts, &own, pods));
     }
     written
+}
+
+/// The deadline of an array that may wait, and the time that its remaining indexes need.
+pub fn window(job: &Value) -> Option<(Timestamp, Duration)> {
+    let timing = JobSettings::of(job)
+        .timing()
+        .filter(|_| !job.view().is_marked(START_NOW))?;
+    let deadline = job
+        .view()
+        .created()?
+        .plus_millis(timing.within.as_millis() as i64);
+    let (all, [completed, failed]) = (Indexes::all(job), finished(job));
+    let left = (&all - &(&completed | &failed)).len();
+    let stated = timing
+        .duration_in(timing.within, None)
+        .mul_f64(left as f64 / all.len().max(1) as f64);
+    let measured = Tally::of(job)
+        .millis
+        .unwrap_or(0)
+        .saturating_mul(left.div_ceil(width::of(job).max(1)));
+    Some((deadline, stated.max(Duration::from_millis(measured))))
 }
 
 /// Until when an array gets no new part, because it waits for better hours.

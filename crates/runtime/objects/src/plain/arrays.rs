@@ -16,6 +16,7 @@ use krake_node_federation::federation::Federation;
 use krake_owner::StoredApp;
 use krake_owner::what_if::Supposed;
 use krake_placement::decide::SiteState;
+use krake_placement::pauses::Hours;
 use krake_plain::batch::Placed;
 use krake_plain::batch::array::{self, Part};
 use krake_plain::batch::child::{self, Inheritance, Shared};
@@ -26,7 +27,7 @@ use krake_workload::jobs::{JobSettings, Trouble};
 use krake_workload::needs::needs_of;
 use krake_workload::shipped::has_ended;
 use serde::Deserialize as _;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{choosing, jobs, removal};
 use crate::stored;
@@ -201,8 +202,24 @@ impl Arrays<'_> {
 
     /// The time before which an array that may wait gets no new part.
     fn rests(&self, job: &Value) -> Option<Timestamp> {
-        let _ = (job, |it: Prospect| it.weights);
-        None
+        let (deadline, left) = array::window(job).filter(|_| !self.inherited.starts_now())?;
+        // Its own parts may fill the best site.
+        let mut small = job.clone();
+        let containers = small
+            .pointer_mut("/spec/template/spec/containers")?
+            .as_array_mut()?;
+        containers
+            .iter_mut()
+            .for_each(|one| one["resources"] = json!({}));
+        let (Prospect { best, weights, .. }, definitions) =
+            (self.prospect(&small)?, self.federation.definitions());
+        let hours = Hours {
+            site: &best?,
+            weights: &weights,
+            definitions: &definitions,
+            now: now(),
+        };
+        Some(hours.next_run(deadline, left)).filter(|start| *start > hours.now)
     }
 
     /// Takes the next step of the array with this name, or removes the parts that have outlasted it.

@@ -42,10 +42,9 @@ fn follow_the_tour(reader: &mut Reader) {
     reader.sees("expose service/web", &["://web.web.localhost"]);
     reader.sees("set -n web", &["moves from stockholm to dresden"]);
     reader.sees("get deployments,pods", &["deployment.apps/web", "objects"]);
-    reader.sees("examples/sweep.yaml", &["job.batch/sweep-100 created"]);
-    reader.sees("get jobs", &["SITE", "sweep-100"]);
-    reader.sees("why job", &["Job lab/sweep-100 waits"]);
-    reader.sees("condition=complete", &["job.batch/sweep-100 condition met"]);
+    reader.sees("examples/array.yaml", &["job.batch/array created"]);
+    reader.sees("why job", &["Job lab/array", "of 400 done"]);
+    reader.sees("condition=complete", &["job.batch/array condition met"]);
 }
 
 /// The tutorial continues in the shell and the federation of the tour.

@@ -4,6 +4,7 @@
 mod adoption;
 mod arrays;
 mod assigned;
+mod attempts;
 mod batches;
 mod bursts;
 mod calls;

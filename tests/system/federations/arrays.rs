@@ -46,7 +46,7 @@ fn until_condition(net: &Testnet, kind: &str) -> Value {
 
 fn pods(net: &Testnet, selector: &str) -> Vec<Value> {
     let path = format!("/api/v1/namespaces/default/pods?labelSelector={selector}");
-    let listed: Value = serde_json::from_str(&succeeded(&node(net).raw(&path))).unwrap();
+    let listed: Value = serde_json::from_slice(&node(net).raw(&path).stdout).unwrap();
     list(&listed, "items").to_vec()
 }
 

@@ -300,7 +300,7 @@ fn an_array_that_may_wait_gets_no_part_in_bad_hours() {
     let waiting = |name| {
         let mut job = array(job("default", name, 1000, Duration::from_secs(1)), 4, 2);
         job["metadata"]["annotations"] =
-            json!({"krake.dev/finish-within": "450s", "krake.dev/duration": "20s"});
+            json!({"krake.dev/finish-within": "600s", "krake.dev/duration": "20s"});
         succeeded(&node(net).apply(&job));
         explains(net, name, "gets no new part until");
     };

@@ -115,9 +115,17 @@ pub fn is_kept_here(federation: &Federation, (namespace, name): (&str, &str), ui
             && (site(&entry).is_none() || sites(&entry).any(|site| site == &*federation.site))
     };
     let found = catalog.get(group, &key_of(namespace, name));
+    // The plain object of a part goes at its end.
+    let is_of_array = || {
+        let array =
+            array::array_of(name).and_then(|array| catalog.get(group, &key_of(namespace, array)));
+        array.is_some_and(|array| {
+            memmem::find(&array.value, array::uid_prefix(uid).as_bytes()).is_some()
+        })
+    };
     // A replica that has never heard of its leader may lack the Job (I11).
     catalog.staleness(group).age.is_none()
-        || Feature::Batches.is_allowed(catalog) && found.is_some_and(is_it)
+        || Feature::Batches.is_allowed(catalog) && (found.is_some_and(is_it) || is_of_array())
 }
 
 /// The sites at which all Services resolve that pods of a namespace may call, and the number of all

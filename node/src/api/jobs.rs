@@ -104,7 +104,7 @@ fn turn(parts: &ApiParts, app: &AppKey, (job, own): (&Value, &Job)) -> (String, 
         let waits = match plan.filter(is_early) {
             _ if child.is_barred => "for a site that can run it".to_owned(),
             Some(plan) => better_hour(&plan),
-            None => format!("for a site; {count}"),
+            None => format!("{FOR_SITE} {count}"),
         };
         return (waits, Some(app.clone()));
     }
@@ -138,6 +138,8 @@ fn turn(parts: &ApiParts, app: &AppKey, (job, own): (&Value, &Job)) -> (String, 
     }
 }
 
+/// What a Job waits for that has a place in the queues of the sites.
+const FOR_SITE: &str = "for a site;";
 /// What a Job waits for while a move with data lets none start.
 const MOVED: &str = "until its namespace has moved with its data";
 /// What a Job waits for that its site holds back.
@@ -364,24 +366,31 @@ fn next_part(parts: &ApiParts, job: &Value) -> (Option<String>, Option<AppKey>) 
         );
     }
     let (catalog, namespace) = (&parts.federation.catalog, job.view().namespace());
-    let mut own = arrays::parts(catalog, namespace, job.view().name());
-    own.retain(|(key, _)| array::array_of(&jobs::label_of(key)) == Some(job.view().name()));
-    own.sort_by_key(|(_, entry)| entry.created);
+    let is_idle = job["status"]["ready"].as_u64().unwrap_or(0) == 0;
+    let own = arrays::parts(catalog, namespace, job.view().name());
     let waiting = own.iter().find_map(|(key, _)| {
-        let (why, more) = explain(parts, &app_of_job(namespace, &jobs::label_of(key)))?;
+        let part = jobs::label_of(key);
+        let (why, more) = explain(parts, &app_of_job(namespace, &part))?;
         let waits = why
             .waits
-            .or_else(|| (why.state == "waits").then(|| "for its pods".to_owned()))?;
-        Some((
-            format!("with its part {} {waits}", jobs::label_of(key)),
-            more,
-        ))
+            .or_else(|| (is_idle && why.state == "waits").then(|| "for its pods".to_owned()))?;
+        Some(match waits.starts_with(FOR_SITE) && !is_idle {
+            true => (
+                "for capacity, to run more of its pods at once".to_owned(),
+                None,
+            ),
+            false => (format!("{waits} (part {part})"), more.filter(|_| is_idle)),
+        })
     });
     let (waits, more) = waiting.unzip();
-    (
-        waits,
-        more.flatten().filter(|_| job["status"]["ready"] == 0),
-    )
+    (waits, more.flatten())
+}
+
+fn cause_of(job: JobView<'_>) -> Option<String> {
+    match job.end()? {
+        JobEnd::Failed(why) => why.filter(|why| !why.is_empty()).map(str::to_owned),
+        JobEnd::Succeeded => None,
+    }
 }
 
 fn how_placed(parts: &ApiParts, namespace: &str, placed: Option<Placed>) -> String {
@@ -486,17 +495,13 @@ pub(super) fn explain(parts: &ApiParts, app: &AppKey) -> Option<(JobWhy, Option<
         Some(Placed::Stays(..)) | None => (None, Some(app_of(namespace))),
     };
     let placed = how_placed(parts, namespace, placed) + &whole.unwrap_or_default();
-    let cause = match view.end() {
-        Some(JobEnd::Failed(why)) => why.filter(|why| !why.is_empty()).map(str::to_owned),
-        _ => None,
-    };
     Some((
         JobWhy {
             state,
             site,
             placed,
             waits,
-            cause,
+            cause: cause_of(view),
             has_no_output: job["status"]["reason"] == NODE_LOST || is_invalid(&job),
             array,
         },

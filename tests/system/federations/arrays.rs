@@ -191,6 +191,8 @@ fn failed_indexes_count_for_the_whole_array() {
         ["0-2,4-8,10,11", "3,9"]
     );
     explains(net, "array", "10 of 12 done, 2 failed");
+    let events = "/api/v1/namespaces/default/events?fieldSelector=involvedObject.kind%3DJob,involvedObject.name%3Darray";
+    assert!(succeeded(&node(net).raw(events)).contains("FailedIndexes"));
     node(net).delete(&["jobs", "array"]);
 
     job["spec"]["maxFailedIndexes"] = 1.into();

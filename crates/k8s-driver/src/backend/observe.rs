@@ -52,6 +52,15 @@ fn replicas_of(object: &ObjectRef, found: &Value) -> Option<(String, u32)> {
     Some((object.title(), pods))
 }
 
+/// A message about an object. That of a refusal names the object already.
+fn about(object: &ObjectRef, parts: [Option<String>; 2]) -> String {
+    let (text, start) = (
+        Vec::from_iter(parts.into_iter().flatten()).join(": "),
+        format!("{object}: "),
+    );
+    format!("{start}{}", text.strip_prefix(&start).unwrap_or(&text))
+}
+
 impl Known {
     /// Whether another client has changed an object after it was applied.
     pub(super) fn has_changed(&self, object: &ObjectRef, value: &Value) -> bool {
@@ -460,11 +469,7 @@ impl Inner {
                     // The status of a machine may repeat the scheduler's words.
                     let own = health.message.as_deref().unwrap_or_default();
                     let more = trouble.filter(|more| !own.contains(more));
-                    let parts = [health.message, more].into_iter().flatten();
-                    let (text, start) =
-                        (parts.collect::<Vec<_>>().join(": "), format!("{object}: "));
-                    // The message of a refusal names the object already.
-                    format!("{start}{}", text.strip_prefix(&start).unwrap_or(&text))
+                    about(object, [health.message, more])
                 });
             }
         }

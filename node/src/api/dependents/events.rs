@@ -3,14 +3,18 @@
 use std::sync::Arc;
 
 use futures::future::join_all;
+use itertools::Itertools as _;
 use krake_driver::DependentKind;
 use krake_kube_api::service::asked::{Asked, Hide};
 use krake_kube_api::{Freshness, Scope, Service, Store as _};
 use krake_model::{AppKey, NodeId, Viewed as _, plain};
 use krake_node_catalog::kinds;
+use krake_node_catalog::records;
+use krake_node_objects::plain::{arrays, jobs};
 use krake_node_site::dependents::{Origin, Selection};
+use krake_plain::batch::Placed;
 use krake_workload::list;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::service_of;
 use crate::api::Shared;
@@ -27,23 +31,44 @@ const WITH_EVENTS: [&str; 7] = [
     "StatefulSet",
 ];
 
+/// The most parts of an array whose events are shown.
+const PARTS_MAX: usize = 3;
+
+/// The event for the end of an Indexed Job that is split.
+fn end_of_array(job: &Value) -> Option<Value> {
+    let mut all = job.view().conditions().iter();
+    let end = all.find(|one| one["type"] == "Complete" || one["type"] == "Failed")?;
+    let (kind, reason) = match end["type"] == "Failed" {
+        true => ("Warning", end["reason"].clone()),
+        false => ("Normal", "Completed".into()),
+    };
+    let (name, time) = (
+        format!("{}.end", job.view().name()),
+        &end["lastTransitionTime"],
+    );
+    Some(json!({"apiVersion": "v1", "kind": "Event",
+        "metadata": {"name": name, "creationTimestamp": time}, "involvedObject": {"apiVersion": "batch/v1", "kind": "Job"},
+        "type": kind, "reason": reason, "message": end["message"], "count": 1, "source": {"component": "krake"},
+        "firstTimestamp": time, "lastTimestamp": time}))
+}
+
 /// The kind of the object that a request selects. `kubectl describe pod` names none.
 fn kind_of<'a>(shared: &Shared, asked: &'a Asked, app: &AppKey) -> Option<&'a str> {
     let selected = |field: &str| asked.fields.required(&format!("involvedObject.{field}"));
     selected("kind").or_else(|| {
         let catalog = &shared.parts.federation.catalog;
-        let app = catalog.read(&krake_node_catalog::records::app_key(app));
+        let app = catalog.read(&records::app_key(app));
         let is_other = |uid: &str| app.as_ref().is_some_and(|(app, _)| app.view().uid() != uid);
         (app.is_none() || selected("uid").is_some_and(is_other)).then_some("Pod")
     })
 }
 
-/// The UID of an object at this node, and the paths at which sites have its events.
+/// An object at this node, and the paths at which sites have its events.
 async fn sources(
     shared: &Shared,
     kind: &str,
     (namespace, name): (&str, &str),
-) -> Option<(Value, Vec<(NodeId, String)>)> {
+) -> Option<(Arc<Value>, Vec<(NodeId, String)>)> {
     let (parts, plain) = (&shared.parts, plain::kind_named(kind)?);
     let of_site = |name: &str| format!("/events/{namespace}/{kind}/{name}");
     let served = parts
@@ -64,9 +89,20 @@ async fn sources(
                 .selected(DependentKind::Pod, &Selection::of_job(namespace, name)),
             false => parts.dependents.sites.running(Some(namespace)),
         };
-        let sites = sites.into_keys();
-        let paths = sites.map(|node| (node, of_site(name)));
-        return Some((stored["metadata"]["uid"].clone(), paths.collect()));
+        // The sites know an array by the names of its parts.
+        let mut names = arrays::parts(&parts.federation.catalog, namespace, name);
+        names.retain(|_| kind == "Job");
+        let names = names
+            .iter()
+            .take(PARTS_MAX)
+            .map(|(key, _)| jobs::label_of(key));
+        let paths = names
+            .chain([name.to_owned()])
+            .cartesian_product(Vec::from_iter(sites.into_keys()));
+        return Some((
+            stored,
+            paths.map(|(name, node)| (node, of_site(&name))).collect(),
+        ));
     }
     let mirror = parts.dependents.mirror(plain.group, plain.plural)?;
     mirror.refresh(&Selection::named(namespace, name)).await;
@@ -79,7 +115,7 @@ async fn sources(
         ),
         _ => of_site(&origin.name),
     };
-    Some((object["metadata"]["uid"].clone(), vec![(origin.node, path)]))
+    Some((object, vec![(origin.node, path)]))
 }
 
 /// A service with the events of the catalog, and those of the sites about the object that a list
@@ -95,13 +131,21 @@ pub(in crate::api) async fn selected(
     if asked.verb != "list" || !WITH_EVENTS.contains(&kind) {
         return None;
     }
-    let (uid, paths) = sources(shared, kind, (namespace, name)).await?;
+    let (object, paths) = sources(shared, kind, (namespace, name)).await?;
     let (sites, user) = (&parts.dependents.sites, Some(&admitted.caller.principal));
     let reads = paths
         .iter()
         .map(|(node, path)| sites.read::<Value>(*node, user, path));
     let lists = join_all(reads).await.into_iter().flatten();
     let mut events: Vec<Value> = lists.flat_map(|one| list(&one, "items").to_vec()).collect();
+    let stored = parts
+        .federation
+        .catalog
+        .entry(&records::object(jobs::PLURAL, namespace, name));
+    let is_split = stored.is_some_and(|one| {
+        jobs::placed(&jobs::key_of(namespace, name), &one) == Some(Placed::Split)
+    });
+    events.extend(end_of_array(&object).filter(|_| kind == "Job" && is_split));
     if events.is_empty() {
         return None;
     }
@@ -109,7 +153,7 @@ pub(in crate::api) async fn selected(
         event["metadata"]["namespace"] = namespace.into();
         let about = &mut event["involvedObject"];
         (about["namespace"], about["name"], about["uid"]) =
-            (namespace.into(), name.into(), uid.clone());
+            (namespace.into(), name.into(), object.view().uid().into());
     }
     let served = parts
         .service

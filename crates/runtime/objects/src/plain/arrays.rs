@@ -32,6 +32,9 @@ use serde_json::{Value, json};
 use super::{choosing, jobs, removal};
 use crate::stored;
 
+/// An entry of the catalog with its key.
+type Stored = (String, Entry);
+
 /// The sites as one pod of an array finds them.
 struct Prospect {
     /// The best site that has capacity for it.
@@ -53,11 +56,14 @@ pub struct Arrays<'a> {
     pub inherited: &'a Inheritance,
 }
 
-/// The stored parts that may be those of the array with this name.
-pub fn parts(catalog: &Catalog, namespace: &str, name: &str) -> Vec<(String, Entry)> {
+/// The stored parts of the arrays with this name, the oldest first.
+pub fn parts(catalog: &Catalog, namespace: &str, name: &str) -> Vec<Stored> {
     let prefix = records::object_key(jobs::PLURAL, namespace, &format!("{name}-"));
     let mut all = catalog.list(catalog.group_of(&app_of(namespace)), &prefix);
-    all.retain(|(_, entry)| jobs::is_part(entry));
+    all.retain(|(key, entry)| {
+        array::array_of(&jobs::label_of(key)) == Some(name) && jobs::is_part(entry)
+    });
+    all.sort_by_key(|(_, entry)| entry.created);
     all
 }
 
@@ -191,7 +197,7 @@ impl Arrays<'_> {
         Ok(true)
     }
 
-    fn stored(&self, name: &str) -> Result<Option<((String, Entry), Value)>, RecordError> {
+    fn stored(&self, name: &str) -> Result<Option<(Stored, Value)>, RecordError> {
         let (catalog, key) = (&self.federation.catalog, jobs::key_of(self.namespace, name));
         let Some(entry) = catalog.get(catalog.group_of(&app_of(self.namespace)), &key) else {
             return Ok(None);
@@ -225,8 +231,7 @@ impl Arrays<'_> {
     /// Takes the next step of the array with this name, or removes the parts that have outlasted it.
     /// `children` are the Applications of the namespace's Jobs.
     async fn tend(&self, name: &str, children: &BTreeMap<&str, &Child>) -> anyhow::Result<()> {
-        let mut entries = parts(&self.federation.catalog, self.namespace, name);
-        entries.retain(|(key, _)| array::array_of(&jobs::label_of(key)) == Some(name));
+        let entries = parts(&self.federation.catalog, self.namespace, name);
         let (objects, found) = (stored::parse(&entries)?, self.stored(name)?);
         let open = found.filter(|(_, job)| {
             Placed::of(job) == Some(Placed::Split) && !has_ended(job) && !job.view().is_deleted()
@@ -290,7 +295,7 @@ impl Arrays<'_> {
     }
 }
 
-fn replace((key, entry): &(String, Entry), object: &Value) -> Operation {
+fn replace((key, entry): &Stored, object: &Value) -> Operation {
     put(
         key,
         records::write(object),

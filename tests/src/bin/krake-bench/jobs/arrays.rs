@@ -28,7 +28,7 @@ pub(super) fn testnet() -> Testnet {
 
 impl Lab {
     fn until_complete(&self, bound: Duration) -> Vec<Run> {
-        let is_complete = |job: &serde_json::Value| job["status"].get("completionTime").map(drop);
+        let is_complete = |job: serde_json::Value| job["status"].get("completionTime").map(drop);
         let path = ["jobs", "array", "-n", "lab"];
         self.net.sites()[0].watch(&path, "the array ends", LIMIT + 3 * bound, is_complete);
         self.runs.all()

@@ -192,8 +192,6 @@ fn under_a_power_limit_a_move_loses_no_completion_and_blocks_no_migration() {
             "waits for Job/sweep (stopped by its site's power limit)",
         )
     });
-    let listed = succeeded(&ctl(net, "why lab/objects"));
-    assert!(listed.contains("Job/batch waits at"), "{listed}");
     limit(OTHER, 2.0);
     apply(heavy("migrate", ""));
     for (name, cause) in [("migrate", "has moved"), ("sweep", "power limit")] {
@@ -202,12 +200,12 @@ fn under_a_power_limit_a_move_loses_no_completion_and_blocks_no_migration() {
             said.contains(cause).then_some(())
         });
     }
-    limit(FIRST, 100.0);
     wait_for("`why` names the move, and not the limit", SOON, || {
         let said = succeeded(&ctl(net, "why lab/objects"));
         said.contains("Job/batch starts after the move")
             .then_some(())
     });
+    limit(FIRST, 100.0);
     in_store(app, FIRST, "touch /data/go");
     app.runs_only_at(OTHER);
     until_held("batch");

@@ -179,7 +179,8 @@ impl Arrays<'_> {
     /// Splits an array that has no site, unless the best one has the capacity for all its pods.
     /// `is_turned_down`: its owner has found no such site. Returns whether it is split now.
     async fn split(&self, name: &str, is_turned_down: bool) -> anyhow::Result<bool> {
-        let Some((stored, job)) = self.stored(name)? else {
+        let could_split = |(_, job): &(Stored, Value)| array::why_whole(job, &[], false).is_none();
+        let Some((stored, job)) = self.stored(name)?.filter(could_split) else {
             return Ok(false);
         };
         let Some(Prospect { best, allowed, .. }) = self.prospect(&job) else {

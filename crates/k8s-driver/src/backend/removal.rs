@@ -11,7 +11,7 @@ use krake_model::{AppKey, AppUid};
 use krake_workload::data::CLAIM;
 use krake_workload::is_custom;
 use krake_workload::jobs::JobKind;
-use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
+use kube::api::{DeleteParams, DynamicObject, Patch, PatchParams, Preconditions};
 use serde_json::{Value, json};
 
 use super::claims::may_have_claims;
@@ -39,6 +39,13 @@ pub(super) const FOREGROUND: &str = "foregroundDeletion";
 /// How long an object may wait for its dependents. After that, the driver deletes it without
 /// waiting.
 pub(super) const STUCK_AFTER: Duration = Duration::from_secs(300);
+
+/// How long the removal of an object waits for its pods.
+fn patience(object: &DynamicObject) -> Duration {
+    let grace = "/spec/template/spec/terminationGracePeriodSeconds";
+    let grace = object.data.pointer(grace).and_then(Value::as_u64);
+    STUCK_AFTER.saturating_add(Duration::from_secs(grace.unwrap_or(0)))
+}
 
 impl Inner {
     /// Removes the objects of an application. Returns those that still exist.
@@ -89,6 +96,14 @@ impl Inner {
             .collect()
             .await;
         results.into_iter().filter_map(Result::transpose).collect()
+    }
+
+    /// Whether the removal of an application waits for the pods of a Job that stays suspended.
+    fn awaits_pods(&self, uid: AppUid, object: &ObjectRef, found: &DynamicObject) -> bool {
+        let begun = self.known.lock().get(&uid).and_then(|it| it.deleting_since);
+        begun.is_some_and(|at| at.elapsed() <= patience(found))
+            && object.has_kind(JobKind::Job)
+            && is_stopping(&json!(found))
     }
 
     fn app_with(&self, uid: AppUid) -> Option<AppKey> {
@@ -167,13 +182,8 @@ impl Inner {
             return Ok(true);
         }
         let goes = found.metadata.deletion_timestamp.is_some();
-        let grace = "/spec/template/spec/terminationGracePeriodSeconds";
-        let grace = found.data.pointer(grace).and_then(Value::as_u64);
-        let grace = Duration::from_secs(grace.unwrap_or(0));
         if may_keep && keep().await? {
-            let begun = self.known.lock().get(&uid).and_then(|it| it.deleting_since);
-            let may_wait = begun.is_some_and(|at| at.elapsed() <= STUCK_AFTER + grace);
-            return Ok(!(may_wait && object.has_kind(JobKind::Job) && is_stopping(&json!(found))));
+            return Ok(!self.awaits_pods(uid, object, &found));
         }
         let is_stuck = goes && {
             let uid = found.metadata.uid.clone().unwrap_or_default();
@@ -183,7 +193,7 @@ impl Inner {
                 .entry(uid)
                 .or_insert_with(Instant::now)
                 .elapsed();
-            waited > STUCK_AFTER + grace
+            waited > patience(&found)
                 && found.metadata.finalizers.as_deref() == Some(&[FOREGROUND.into()])
         };
         if goes && !is_stuck {

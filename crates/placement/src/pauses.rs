@@ -126,7 +126,8 @@ impl Hours<'_> {
         let (definitions, total) = (self.definitions, self.weights.values().sum::<f64>());
         let changes = |metric| self.site.outlook.origin(metric, definitions, self.now);
         let weights = self.weights.iter();
-        let weights = weights.filter(|(metric, weight)| **weight > 0.0 && changes(metric).is_some());
+        let weights =
+            weights.filter(|(metric, weight)| **weight > 0.0 && changes(metric).is_some());
         let weights = Vec::from_iter(weights);
         let slot = |(span, later): (Span, u32)| {
             let means = self.means_in(span);
@@ -249,7 +250,10 @@ impl Hours<'_> {
         if goes_on && work.left == 0 {
             // An end that moved with the clock would be a write to the catalog each time.
             let next = self.now.plus_millis(self.millis(1.0) as i64);
-            runs[0].1 = self.split((self.now, next), 0).first().map_or(next, |one| one.1);
+            runs[0].1 = self
+                .split((self.now, next), 0)
+                .first()
+                .map_or(next, |one| one.1);
         }
         JobStatus {
             start: runs[0].0,

@@ -137,7 +137,12 @@ pub fn best_start<'a>(
     };
     let of_sites = sites.iter().filter_map(|site| {
         if window.is_resumable {
-            let hours = Hours { site, weights, definitions, now };
+            let hours = Hours {
+                site,
+                weights,
+                definitions,
+                now,
+            };
             let runs = hours.first(window);
             let means = hours.means(&runs);
             return Some(scored(site, runs.first()?.0, runs, means));
@@ -167,8 +172,8 @@ pub fn best_start<'a>(
     };
     let weighted = weights.iter().filter(|(_, weight)| **weight > 0.0);
     let last = chosen.hours.last().map_or(end(chosen.from), |run| run.1);
-    let mut origins = (weighted.clone())
-        .filter_map(|(metric, _)| outlook.origin(metric, definitions, last));
+    let mut origins =
+        (weighted.clone()).filter_map(|(metric, _)| outlook.origin(metric, definitions, last));
     let gains = weighted.filter_map(|(metric, _)| {
         let both = (*at_once.means.get(metric)?, *chosen.means.get(metric)?);
         Some((metric.clone(), both))

@@ -256,6 +256,7 @@ fn explain_run(run: JobStatus, is_moving: bool) -> JobWhy {
         site: Some(run.site),
         placed: "with its namespace, because it is a run of a CronJob".to_owned(),
         waits,
+        plan: None,
         cause: None,
         has_no_output: false,
         array: None,
@@ -454,7 +455,9 @@ pub(super) fn explain(parts: &ApiParts, app: &AppKey) -> Option<(JobWhy, Option<
             (Some(why), child.is_some().then(|| app.clone()))
         }
         Some(Placed::Alone) if site.is_some() || held.is_some() => {
-            (held.map(held_for), Some(app.clone()))
+            let paused = plan_of(running, &name).filter(is_early);
+            let waits = held.map(held_for).or(paused.as_ref().map(better_hour));
+            (waits, Some(app.clone()))
         }
         Some(Placed::Alone) if own.progress != Progress::Suspended => {
             let (waits, more) = turn(parts, app, (&job, &own));
@@ -496,6 +499,7 @@ pub(super) fn explain(parts: &ApiParts, app: &AppKey) -> Option<(JobWhy, Option<
             site,
             placed,
             waits,
+            plan: planned.filter(|plan| more.is_none() && !plan.hours.is_empty()),
             cause,
             has_no_output: job["status"]["reason"] == NODE_LOST || is_invalid(&job),
             array,

@@ -32,6 +32,7 @@ mod moves;
 mod open_files;
 mod operators;
 mod origins;
+mod pauses;
 mod plain;
 mod pods;
 mod power;

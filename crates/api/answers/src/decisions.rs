@@ -54,6 +54,9 @@ pub struct JobWhy {
     pub placed: String,
     /// What it waits for in its namespace, and how many Jobs are ahead.
     pub waits: Option<String>,
+    /// The plan of a resumable Job, unless an Application explains that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub plan: Option<JobStatus>,
     /// Why it has failed, if its status says that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,

@@ -218,7 +218,10 @@ pub struct JobStatus {
     pub pauses: u32,
 }
 
-#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+#[allow(
+    clippy::trivially_copy_pass_by_ref,
+    reason = "serde passes a reference"
+)]
 const fn is_zero(count: &u32) -> bool {
     *count == 0
 }
@@ -227,6 +230,25 @@ impl JobStatus {
     /// The runs that have ended before its `start`.
     pub fn earlier_runs(&self) -> impl Iterator<Item = (Timestamp, Timestamp)> {
         self.hours.iter().copied().filter(|run| run.0 < self.start)
+    }
+
+    /// For how many milliseconds the run that begins at `start` is later than without any waiting.
+    pub fn delay(&self) -> u64 {
+        let ran = self.earlier_runs().map(|(from, to)| to.millis_since(from));
+        (self.start.millis_since(self.submitted)).saturating_sub(ran.sum())
+    }
+
+    /// Lists the runs of a resumable Job. A day is named only when it changes.
+    pub fn timetable(&self) -> Option<String> {
+        let mut last = String::new();
+        let mut shown = |time: Timestamp| {
+            let text = time.to_seconds_string();
+            let (day, clock) = text.split_once('T').unwrap_or_default();
+            let is_same = std::mem::replace(&mut last, day.to_owned()) == day;
+            if is_same { clock } else { &text }.to_owned()
+        };
+        let runs = (self.hours.iter()).map(|run| format!("{} to {}", shown(run.0), shown(run.1)));
+        Some(Vec::from_iter(runs).join(", ")).filter(|text| !text.is_empty())
     }
 
     /// Tells it from an earlier Job of the same name.
@@ -255,7 +277,9 @@ impl JobStatus {
             (true, Some(cause)) => return format!("{title} waits at {site} for {cause}"),
         }
         let verb = match self.state {
+            JobState::Waiting if self.pauses > 0 => "has a pause, and resumes",
             JobState::Waiting => "starts",
+            JobState::Started | JobState::Ended if self.pauses > 0 => "resumed",
             JobState::Started | JobState::Ended => "started",
         };
         let end = match self.late {
@@ -338,6 +362,25 @@ mod tests {
             JobStatus::deserialize(job).unwrap().sentence(),
             "Job/train waits at oslo until the power limit there allows it"
         );
+    }
+
+    #[test]
+    fn a_paused_job_names_its_runs_and_only_its_idle_time_is_a_delay() {
+        let at = |hour: i64| Timestamp::from_millis(hour * 3_600_000);
+        let job = JobStatus {
+            hours: vec![(at(1), at(2)), (at(3), at(25))],
+            pauses: 1,
+            ..job()
+        };
+        assert!(
+            job.sentence()
+                .starts_with("Job/train has a pause, and resumes at oslo")
+        );
+        assert_eq!(
+            job.timetable().unwrap(),
+            "1970-01-01T01:00:00Z to 02:00:00Z, 03:00:00Z to 1970-01-02T01:00:00Z"
+        );
+        assert_eq!(job.delay(), 2 * 3_600_000);
     }
 
     #[test]

@@ -14,6 +14,7 @@ use krake_model::Timestamp;
 use krake_model::application::Assignment;
 use krake_model::jobs::{JobState, JobStatus, LISTED_MAX, Submission};
 use krake_placement::decide::SiteState;
+use krake_placement::pauses::Hours;
 use krake_placement::waiting::{Waiting, seed};
 use krake_placement::window::{Window, best_start};
 use krake_spec::definitions::Definitions;
@@ -50,6 +51,9 @@ pub struct Planner<'a> {
     pub weights: &'a BTreeMap<String, f64>,
     /// The federation's metrics.
     pub definitions: &'a Definitions,
+    /// Whether work waits for capacity at the backend. A pause would then only change which Job
+    /// runs in the bad hours, and the Job might not get its capacity back in time.
+    pub has_queue: bool,
     /// The time.
     pub now: Timestamp,
 }
@@ -83,6 +87,41 @@ impl Planner<'_> {
         self.orders.submissions.get(name)
     }
 
+    /// The plan of a resumable Job that has started here.
+    fn replan(&self, job: &TimedJob, manifest: Option<&Value>) -> Option<JobStatus> {
+        let last = job.started.as_ref()?;
+        let window = self.window(job, manifest?).filter(|one| one.is_resumable)?;
+        let hours = Hours {
+            site: self.site,
+            weights: self.weights,
+            definitions: self.definitions,
+            now: self.now,
+        };
+        let must_run = self.has_queue || last.is_named_in(&self.orders.start_now);
+        let plan = hours.replan(&window, last, job.state == JobState::Started, must_run);
+        let state = match plan.start > self.now || job.state == JobState::Waiting {
+            true => JobState::Waiting,
+            false => JobState::Started,
+        };
+        Some(JobStatus { state, ..plan })
+    }
+
+    /// The status of a Job that has ended. Its last run ends when the site first sees that.
+    fn ended(&self, last: &JobStatus) -> JobStatus {
+        let shown = self.shown(&last.name);
+        let shown = shown.filter(|one| (one.state, one.start) == (JobState::Ended, last.start));
+        let hours = match shown {
+            Some(shown) => shown.hours.clone(),
+            None if last.hours.is_empty() => Vec::new(),
+            None => Vec::from_iter(last.earlier_runs().chain([(last.start, self.now)])),
+        };
+        JobStatus {
+            state: JobState::Ended,
+            hours,
+            ..last.clone()
+        }
+    }
+
     /// The plan of a Job that is held back. If it is due, its state is [`JobState::Started`], and
     /// the node has to start it.
     fn plan(&self, job: &TimedJob, manifest: Option<&Value>) -> JobStatus {
@@ -102,8 +141,12 @@ impl Planner<'_> {
         };
         let at_once = waiting.at(here, now);
         let chosen = self.submission(job).and_then(|one| one.chosen.as_ref());
+        // After a failover, a resumable Job would pause again soon if it started in a bad hour.
+        let is_resumable = window.is_some_and(|window| window.is_resumable);
+        let chosen = chosen.filter(|chosen| chosen.site == *here || !is_resumable);
         let plan = match (window, chosen) {
             (None, _) => None,
+            _ if let Some(plan) = self.replan(job, manifest) => Some(plan),
             (_, Some(chosen)) => (chosen.site == *here).then(|| JobStatus {
                 saves: chosen.saves.clone(),
                 guessed: chosen.guessed,
@@ -119,8 +162,11 @@ impl Planner<'_> {
         if plan.start > now {
             return plan;
         }
-        let end = now.plus_millis(waiting.window.duration.as_millis() as i64);
+        let whole = now.plus_millis(waiting.window.duration.as_millis() as i64);
+        let end = plan.hours.last().map_or(whole, |run| run.1);
+        let first = (is_resumable && plan.hours.is_empty()).then_some((now, whole));
         JobStatus {
+            hours: plan.hours.iter().copied().chain(first).collect(),
             state: JobState::Started,
             start: now,
             late: window.is_some() && end > plan.deadline,
@@ -128,7 +174,8 @@ impl Planner<'_> {
         }
     }
 
-    /// The Jobs that have to be started now, and all that the owner is told of.
+    /// The Jobs that have to be started now or, if they are `Waiting`, to be paused; and all that
+    /// the owner is told of.
     ///
     /// `is_allowed` gets each Job that is due with its manifest, by priority and age. It says
     /// whether the Job has its turn. One that `is_deferred` waits for a move anyway.
@@ -163,7 +210,15 @@ impl Planner<'_> {
                     }
                     all.push(plan);
                 }
-                state => all.extend(job.started.clone().map(|job| JobStatus { state, ..job })),
+                JobState::Started if let Some(plan) = self.replan(job, manifest.copied()) => {
+                    due.extend((plan.state == JobState::Waiting).then(|| plan.clone()));
+                    all.push(plan);
+                }
+                JobState::Started => all.extend(job.started.clone().map(|last| JobStatus {
+                    state: JobState::Started,
+                    ..last
+                })),
+                JobState::Ended => all.extend(job.started.as_ref().map(|last| self.ended(last))),
             }
         }
         all.sort_by_key(|job| (job.state, job.start));
@@ -179,6 +234,7 @@ impl Planner<'_> {
         JobStatus {
             state: JobState::Waiting,
             start: start.min(plan.deadline),
+            hours: plan.earlier_runs().collect(),
             ..plan
         }
     }

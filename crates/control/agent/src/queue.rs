@@ -146,6 +146,12 @@ impl Queue {
         self.entries.is_empty()
     }
 
+    /// Whether a ticket has to wait. One that gets its capacity in its first round never does.
+    pub fn is_backed_up(&self) -> bool {
+        let mut waiting = self.entries.values().filter(|one| !one.has_promise());
+        waiting.any(|one| one.head_since.is_some() || one.prospect < Prospect::Later)
+    }
+
     /// The application for which freed capacity is kept.
     pub fn reserved_for(&self) -> Option<AppUid> {
         self.reserved.map(|(uid, _)| uid)

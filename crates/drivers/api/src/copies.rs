@@ -294,11 +294,16 @@ pub trait Copies: Send + Sync {
     }
 
     /// Ends the pods of a Job, which then waits for [`Copies::start_job`]. Does nothing for a Job
-    /// that does not run.
+    /// that does not run. A `pause` replaces [`TimedJob::started`].
     ///
     /// # Errors
     /// When the Job could not be changed.
-    async fn stop_job(&self, uid: AppUid, name: &str) -> Result<(), BackendError> {
+    async fn stop_job(
+        &self,
+        uid: AppUid,
+        name: &str,
+        _pause: Option<&JobStatus>,
+    ) -> Result<(), BackendError> {
         let message = format!("this backend runs no Jobs, such as {name} of {uid}");
         Err(BackendError::new(Code::Unsupported, message))
     }

@@ -54,7 +54,7 @@ pub struct TimedJob {
     pub measured: Option<Duration>,
     /// Whether the user has suspended its CronJob. It does not start then.
     pub is_paused: bool,
-    /// What the node has said when it started the Job. `None` if it has not started it.
+    /// What the node has said when it last started or paused the Job. `None` if it has not started it.
     pub started: Option<JobStatus>,
 }
 

@@ -152,10 +152,15 @@ impl Copies for KubernetesBackend {
         inner.start_job(uid, name, pods, plan).await
     }
 
-    async fn stop_job(&self, uid: AppUid, name: &str) -> Result<(), BackendError> {
+    async fn stop_job(
+        &self,
+        uid: AppUid,
+        name: &str,
+        pause: Option<&JobStatus>,
+    ) -> Result<(), BackendError> {
         let inner = &self.inner();
         inner.load().await?;
-        inner.stop_job(uid, name).await
+        inner.stop_job(uid, name, pause).await
     }
 
     async fn observe(&self) -> Result<Vec<Observed>, BackendError> {

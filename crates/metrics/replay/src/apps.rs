@@ -8,6 +8,7 @@ use anyhow::anyhow;
 use krake_model::application::{CopyRole, CopyState, CopyStatus, LastReady};
 use krake_model::assignment::{Assigned, AssignedCopy};
 use krake_model::decision::Target;
+use krake_model::jobs::JobStatus;
 use krake_model::several::SlotNumber;
 use krake_model::{AppKey, AppUid, ApplicationSpec, Epoch, Resources, Timestamp, Viewed as _};
 use krake_owner::slots::{Slots, preview};
@@ -15,6 +16,8 @@ use krake_owner::what_if::{self, Fate, Supposed};
 use krake_owner::world::World as _;
 use krake_owner::{RevisionSummary, StoredApp};
 use krake_placement::appraisal::allowed_places;
+use krake_placement::pauses::Hours;
+use krake_placement::waiting::Waiting;
 use krake_placement::window::{Window, best_start};
 use krake_placement::wishes::Neighbours;
 use krake_savings::{Run, Size};
@@ -67,6 +70,16 @@ struct Task {
     waiting: Vec<Window>,
 }
 
+/// A resumable Job that has started.
+struct Resumable {
+    size: Size,
+    window: Window,
+    target: Target,
+    /// The plan of its last hour.
+    last: JobStatus,
+    is_running: bool,
+}
+
 /// A copy of an application, with the position of its run in the accounts.
 struct Copy {
     target: Target,
@@ -81,6 +94,7 @@ pub(crate) struct Played {
     /// What runs all the time, without Jobs.
     steady: Size,
     tasks: Vec<Task>,
+    resumable: Vec<Resumable>,
     copies: BTreeMap<SlotNumber, Copy>,
     every: Duration,
     /// When its last Job ends. It does not move before.
@@ -128,7 +142,7 @@ impl Played {
             let timing = timings.into_iter().flatten().reduce(|one, other| Timing {
                 within: one.within.min(other.within),
                 duration: one.duration.max(other.duration),
-                is_resumable: false,
+                is_resumable: one.is_resumable && other.is_resumable,
             });
             Task {
                 size: size_of(jobs),
@@ -151,6 +165,7 @@ impl Played {
             app,
             steady: size_of(&others),
             tasks,
+            resumable: Vec::new(),
             copies: BTreeMap::new(),
             every: replay.every,
             busy_until: Timestamp::default(),
@@ -200,6 +215,9 @@ impl Played {
             task.waiting = waiting;
         }
         self.tasks = tasks;
+        let mut resumable = std::mem::take(&mut self.resumable);
+        resumable.retain_mut(|job| self.resume(job, grid, accounts));
+        self.resumable = resumable;
         if self.copies.is_empty() && !runs_once(&self.app.needs) {
             self.unplaced.0 += 1;
         }
@@ -338,15 +356,49 @@ impl Played {
                 .map_or(within, |timing| timing.duration_in(within, None));
             if submitted.plus_millis(millis(within)) <= accounts.until {
                 let within = if self.app.may_wait { within } else { duration };
+                let is_resumable =
+                    self.app.may_wait && task.timing.is_some_and(|it| it.is_resumable);
+                let seed = (submitted.as_millis() as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
                 task.waiting.push(Window {
                     submitted,
                     deadline: submitted.plus_millis(millis(within)),
                     duration,
-                    seed: (submitted.as_millis() as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32,
-                    is_resumable: false,
+                    // A replay looks at a resumable Job only at full hours.
+                    seed: if is_resumable { 0 } else { seed },
+                    is_resumable,
                 });
             }
         }
+    }
+
+    /// Plays the present hour of a resumable Job. Returns whether it has work left.
+    fn resume(&mut self, job: &mut Resumable, grid: &Grid, accounts: &mut Accounts) -> bool {
+        let Some(site) = grid.sites().iter().find(|site| site.target == job.target) else {
+            return false;
+        };
+        let (now, next) = (
+            grid.now().max(job.window.submitted),
+            grid.now().plus_millis(HOUR),
+        );
+        let hours = Hours {
+            site,
+            weights: &self.app.policy.weights,
+            definitions: grid.definitions(),
+            now,
+        };
+        job.last = hours.replan(&job.window, &job.last, job.is_running, false);
+        job.is_running = job.last.start <= now;
+        let end = job.last.hours.last().map_or(now, |run| run.1);
+        self.busy_until = self.busy_until.max(end.min(next.plus_millis(1)));
+        if job.is_running {
+            accounts.runs.push(Run {
+                uid: AppUid::new(Uuid::from_u64_pair(1, accounts.runs.len() as u64)),
+                to: Some(end.min(next).as_millis()),
+                waited: job.last.delay(),
+                ..self.run(&job.target, job.size, now, grid)
+            });
+        }
+        end > next
     }
 
     /// Starts a Job if its time lies in the present hour. Returns whether it waits no longer.
@@ -378,6 +430,22 @@ impl Played {
             return false;
         }
         let from = start.at.max(now);
+        if window.is_resumable {
+            let waiting = Waiting {
+                name: "",
+                window: *window,
+                shown: &[],
+                start_now: "",
+            };
+            self.resumable.push(Resumable {
+                size,
+                window: *window,
+                last: waiting.at(&start.target.site, from),
+                target: start.target,
+                is_running: true,
+            });
+            return true;
+        }
         self.busy_until = self
             .busy_until
             .max(from.plus_millis(millis(window.duration)));

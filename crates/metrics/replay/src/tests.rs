@@ -119,6 +119,31 @@ fn jobs_learn_the_clean_hours_and_the_report_credits_the_waiting() {
 }
 
 #[test]
+fn a_resumable_job_leaves_out_the_peak_and_the_report_credits_the_pause() {
+    let peak = |hour| {
+        if (6..18).contains(&(hour % 24)) {
+            0.4
+        } else {
+            0.1
+        }
+    };
+    let timing = json!({"krake.dev/finish-within": "24h", "krake.dev/duration": "10h",
+        "krake.dev/resumable": "true"});
+    let (job, cheapest) = (manifest("Job", &timing), json!({"weights": {"price": 1}}));
+    let mut replay = replay(table("price", &[("DE", peak)]), &job, &cheapest);
+    replay.known.insert("price".to_owned(), 24);
+    let total = replay.run().unwrap().report.total;
+    let energy = total.actual.energy_kwh.unwrap();
+    let prices = [total.actual, total.without_waiting].map(|it| it.cost.unwrap() / energy);
+    // Twenty runs of ten hours and a restart, with 5 W and a PUE of 1.6.
+    assert!((energy - 20.0 * 10.1 * 0.008).abs() < 1e-6, "{energy}");
+    assert!(
+        (prices[0] - 0.1).abs() < 1e-6 && prices[1] > 0.2,
+        "{prices:?}"
+    );
+}
+
+#[test]
 fn another_unit_is_refused_and_an_application_without_a_site_is_named() {
     let app = manifest("Deployment", &json!({}));
     let error = replay(table("price", &[("DE", |_| 48.5)]), &app, &json!({}))

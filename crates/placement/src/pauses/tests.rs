@@ -74,7 +74,9 @@ fn a_job_pauses_unless_it_must_run_or_has_used_its_pauses() {
     assert_eq!((paused.start, paused.pauses), (at(4.0), 1));
     assert_eq!(plan(&paused, 3.0, false, false), paused);
     assert_eq!(plan(&paused, 3.0, false, true).start, at(3.0));
-    let blind = with(&[400.0], 3.0, |it| it.replan(&window, &paused, false, false));
+    let blind = with(&[400.0], 3.0, |it| {
+        it.replan(&window, &paused, false, false)
+    });
     assert_eq!(blind, paused, "a failed source ends no pause");
     assert_eq!(plan(&last, 2.0, true, true).start, at(0.0));
     let spent = JobStatus {

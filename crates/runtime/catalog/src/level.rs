@@ -78,6 +78,8 @@ features! {
     OffersToNamespaces = 3,
     /// Pins, overlaps of applications, and the setting for exchanges.
     MoveSettings = 2,
+    /// Resumable Jobs. An older node would run them without a pause.
+    Pauses = 5,
     /// Kubernetes objects without an Application around them.
     PlainObjects = 2,
     /// Quotas for objects of built-in kinds and for limits, and quotas that go with their

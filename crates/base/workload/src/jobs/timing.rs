@@ -91,7 +91,11 @@ impl Timing {
                 humantime::format_duration(duration),
                 humantime::format_duration(within)
             )),
-            (Some(within), duration) => Ok(Some(Self { within, duration, is_resumable: is_resumable(object) == Ok(true) })),
+            (Some(within), duration) => Ok(Some(Self {
+                within,
+                duration,
+                is_resumable: is_resumable(object) == Ok(true),
+            })),
         }
     }
 
@@ -215,8 +219,14 @@ mod tests {
         queued["metadata"]["labels"][crate::jobs::QUEUE_NAME] = "lab".into();
         nested["spec"]["template"] = resumable(json!({}));
         for (manifest, why) in [
-            (resumable(job("48h", ())), "needs krake.dev/finish-within and"),
-            (resumable(job((), "1h")), "needs krake.dev/finish-within and"),
+            (
+                resumable(job("48h", ())),
+                "needs krake.dev/finish-within and",
+            ),
+            (
+                resumable(job((), "1h")),
+                "needs krake.dev/finish-within and",
+            ),
             (cron, "only on a Job"),
             (queued, "Kueue"),
             (nested, "in a template"),

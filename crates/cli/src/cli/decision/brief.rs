@@ -136,6 +136,9 @@ pub(super) fn text(app: &AppKey, why: &Why, now: Timestamp) -> String {
             true => add("job", &format!("Job/{} starts after the move", job.name)),
             false => add("job", &job.sentence()),
         }
+        if let Some(hours) = job.timetable() {
+            add("hours", &hours);
+        }
     }
     if why.jobs.iter().any(|job| is_free(job) && !is_deferred(job)) {
         add(

@@ -3,7 +3,7 @@
 use krake_answers::decisions::JobWhy;
 use krake_model::AppKey;
 use krake_model::command::Action;
-use krake_model::jobs::ArrayProgress;
+use krake_model::jobs::{ArrayProgress, JobStatus};
 
 use super::brief::paragraph;
 
@@ -37,9 +37,16 @@ pub(super) fn text(app: &AppKey, job: &JobWhy, rest: Option<&str>) -> String {
     let mut text = paragraph("", &headline);
     let logs = (job.state == "has failed" && !job.has_no_output).then(|| app.command(Action::Logs));
     let indexes = job.array.as_ref().map(progress);
+    let plan = job.plan.as_ref();
+    let (sentence, hours) = (
+        plan.map(JobStatus::sentence),
+        plan.and_then(JobStatus::timetable),
+    );
     for (label, line) in [
         ("indexes", indexes.as_ref()),
         ("waits", job.waits.as_ref()),
+        ("plan", sentence.as_ref()),
+        ("hours", hours.as_ref()),
         ("cause", job.cause.as_ref()),
         ("placed", Some(&job.placed)),
         ("output", logs.as_ref()),

@@ -33,6 +33,15 @@ fn held(kind: &str) -> TimedJob {
 
 /// Plans at a site that gets cleaner with every hour. Returns the number of due Jobs, and all.
 fn plan(manifest: Value, job: TimedJob, orders: &JobWindows, now: i64) -> (usize, Vec<JobStatus>) {
+    plan_beside(false, (manifest, job), orders, now)
+}
+
+fn plan_beside(
+    has_queue: bool,
+    (manifest, job): (Value, TimedJob),
+    orders: &JobWindows,
+    now: i64,
+) -> (usize, Vec<JobStatus>) {
     let mut outlook = Outlook::default();
     let forecast = Forecast {
         start: hour(now),
@@ -52,6 +61,7 @@ fn plan(manifest: Value, job: TimedJob, orders: &JobWindows, now: i64) -> (usize
         site: &site,
         weights: &[("carbon".to_owned(), 1.0)].into(),
         definitions: &Definitions::default(),
+        has_queue,
         now: hour(now),
     };
     let (due, all) = planner.plan_all(&[job], |_| false, |_, _| true);
@@ -122,6 +132,45 @@ fn a_run_starts_at_its_users_word_or_without_a_window_but_not_while_suspended() 
 }
 
 #[test]
+fn a_queue_or_its_user_keeps_a_resumable_job_from_pausing_and_ends_its_pause() {
+    let mut manifest = manifest("Job", "");
+    manifest["metadata"]["annotations"]["krake.dev/duration"] = "4h".into();
+    manifest["metadata"]["annotations"]["krake.dev/resumable"] = "true".into();
+    let usual = JobWindows::default();
+    let urged = JobWindows {
+        start_now: "true".to_owned(),
+        ..JobWindows::default()
+    };
+    let look = |last: &JobStatus, has_queue, orders, now| {
+        let job = TimedJob {
+            state: last.state,
+            started: Some(last.clone()),
+            ..held("Job")
+        };
+        let (due, mut all) = plan_beside(has_queue, (manifest.clone(), job), orders, now);
+        (due, all.remove(0))
+    };
+    let running = plan(manifest.clone(), held("Job"), &urged, 0).1.remove(0);
+    let (due, paused) = look(&running, false, &usual, 1);
+    assert_eq!(
+        (due, paused.state, paused.pauses),
+        (1, JobState::Waiting, 1)
+    );
+    assert_eq!(paused.hours[0], (hour(0), hour(1)));
+    assert_eq!(look(&paused, false, &usual, 2).0, 0);
+    for (has_queue, orders) in [(true, &usual), (false, &urged)] {
+        assert_eq!(look(&running, has_queue, orders, 1).0, 0);
+        let (due, resumed) = look(&paused, has_queue, orders, 2);
+        assert_eq!(
+            (due, resumed.state, resumed.start),
+            (1, JobState::Started, hour(2))
+        );
+        assert_eq!((resumed.delay(), resumed.late), (HOUR as u64, false));
+    }
+    assert!(look(&paused, false, &usual, 9).1.late);
+}
+
+#[test]
 fn the_limit_admits_jobs_by_priority_and_age_and_the_others_keep_their_status() {
     let all = [("old", 0, "0"), ("new", 1, "0"), ("urgent", 2, "5")];
     let manifests = all.map(|(name, _, priority)| {
@@ -141,6 +190,7 @@ fn the_limit_admits_jobs_by_priority_and_age_and_the_others_keep_their_status() 
             site: &SiteState::unreported(target()),
             weights: &BTreeMap::new(),
             definitions: &Definitions::default(),
+            has_queue: false,
             now: hour(now),
         };
         let mut places = 0..places;

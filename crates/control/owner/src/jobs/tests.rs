@@ -64,6 +64,21 @@ fn an_application_of_jobs_waits_and_then_starts_at_the_site_of_the_best_hour() {
 }
 
 #[test]
+fn a_resumable_job_gets_the_site_whose_hours_are_best_with_a_pause() {
+    let times = json!({"krake.dev/finish-within": "8h", "krake.dev/duration": "110m",
+        "krake.dev/resumable": "true"});
+    let mut play = play(json!({}), &[job("train", &times)]);
+    let outlook = Arc::make_mut(&mut play.world.sites[1].outlook);
+    outlook.forecasts.get_mut("carbon").unwrap().values = vec![50.0, 900.0, 50.0, 900.0];
+    play.memory = Memory::default();
+    play.show();
+    let plan = play.app.status.jobs[0].clone();
+    assert_eq!((&*plan.site, plan.hours.len()), ("site2", 2), "{plan:?}");
+    pass_until(&mut play, plan.start);
+    assert_eq!(play.copies(), "site2:active");
+}
+
+#[test]
 fn a_new_owner_without_the_forecast_keeps_the_plan_and_starts_in_time() {
     let mut play = play(json!({}), &[timed()]);
     let shown = play.app.status.jobs.clone();

@@ -255,7 +255,7 @@ impl App {
             has_claims: !stored.status.claims.is_empty(),
             origin: stored.status.origin.as_deref().cloned(),
             confirmed: stored.confirmed.clone(),
-            jobs: Vec::new(),
+            jobs: stored.status.jobs.clone(),
             captured_at: stored
                 .status
                 .standby

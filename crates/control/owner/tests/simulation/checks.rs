@@ -65,6 +65,12 @@ pub(crate) enum Seen {
     StartUnderLimit,
     /// A user has suspended a Job.
     SuspendedJob,
+    /// A resumable Job ends after a pause.
+    EndAfterPause,
+    /// It pauses at a second site.
+    PauseAfterFailover,
+    /// A queue ends its pause.
+    ResumedForQueue,
     /// Its stop waits for a Job.
     WaitForJob,
     /// It returns to kept volumes on which one of its Jobs has ended.

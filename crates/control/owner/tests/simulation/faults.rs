@@ -54,6 +54,7 @@ impl Simulation {
         }
         self.disturb_returns();
         self.disturb_power();
+        self.disturb_pauses();
         if !self.random.random_bool(0.05) {
             return;
         }

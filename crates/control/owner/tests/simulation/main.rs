@@ -22,6 +22,7 @@ mod exchanges;
 mod faults;
 mod members;
 mod owner;
+mod pauses;
 mod power;
 mod queues;
 mod returns;
@@ -104,6 +105,10 @@ enum Mistake {
     HoldsOnlyNewJobs,
     /// A site also starts the Jobs that their user has suspended.
     ResumesAnyJob,
+    /// A site pauses Jobs while it has a queue.
+    IgnoresQueue,
+    /// A site counts a pause as time that the Job has run.
+    CountsPauses,
     /// A move with data starts the last revision that was ready.
     StartsLastReady,
     /// A holder of a sealed namespace starts a copy on the volumes that the owner names.
@@ -173,6 +178,7 @@ fn run(
             simulation.change_members();
             simulation.run_sites()?;
             simulation.check_power()?;
+            simulation.check_pauses()?;
             simulation.run_movers();
             simulation.run_owner()?;
             if simulation.is_crowded() {

@@ -163,6 +163,7 @@ impl Site {
             site: &SiteState::unreported(self.target.clone()),
             weights: &BTreeMap::new(),
             definitions: &Default::default(),
+            has_queue: false,
             now: wall(now),
         };
         let is_allowed = |_: &TimedJob, _: &Value| {

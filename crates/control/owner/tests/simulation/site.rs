@@ -54,6 +54,7 @@ pub(crate) struct Site {
     pub(crate) away: Option<Range<Steady>>,
     pub(crate) market: Market,
     pub(crate) power: crate::power::Power,
+    pub(crate) pauses: crate::pauses::Pauses,
     /// The version of each application in its replica.
     pub(crate) replica: BTreeMap<usize, usize>,
     pub(crate) process: Process,
@@ -85,6 +86,7 @@ impl Site {
             away: None,
             market: Market::default(),
             power: Default::default(),
+            pauses: Default::default(),
             replica: BTreeMap::new(),
             process: Process::default(),
             cluster: Cluster {
@@ -170,7 +172,7 @@ impl Site {
         if !self.offer(assignment, mistake) {
             return None;
         }
-        let report = match machine.step(node, &run, state, true, now) {
+        let mut report = match machine.step(node, &run, state, true, now) {
             Action::Report(report) | Action::Retry(report) => Some(report),
             Action::AwaitCatalog | Action::Pause(_) => None,
             Action::Apply { .. } if self.cluster.receives(&assignment.app.name) => None,
@@ -207,6 +209,7 @@ impl Site {
         };
         if answer.is_ok() {
             self.start_jobs(&run, now, mistake);
+            self.tend_resumable(&run, report.as_mut(), now, mistake);
             self.cluster.note_origins(uid, &run.told, now);
         }
         self.process.machines.insert(uid, machine);
@@ -240,6 +243,7 @@ impl Site {
         }
         let is_gone = self.cluster.delete(uid, now) || mistake == Some(Mistake::EarlyGone);
         self.power.remove(&noted.app.name);
+        self.pauses.remove();
         self.process.machines.remove(&uid);
         self.process.tenants.remove(&uid);
         let state = if is_gone {

@@ -286,13 +286,21 @@ impl Inner {
         Ok(())
     }
 
-    pub(crate) async fn stop_job(&self, app: AppUid, name: &str) -> Result<(), BackendError> {
+    pub(crate) async fn stop_job(
+        &self,
+        app: AppUid,
+        name: &str,
+        pause: Option<&JobStatus>,
+    ) -> Result<(), BackendError> {
         let Some((place, _)) = self.place_of_job(app, name) else {
             return Ok(());
         };
         let patch = |live: &Value| {
             let (job, mut patch) = (JobView::live(JobKind::Job, live), json!({"spec": {}}));
             suspend(&mut patch);
+            if let Some(plan) = pause {
+                patch["metadata"]["annotations"][STARTED] = json!(plan).to_string().into();
+            }
             (job.suspension().is_none() && job.end().is_none()).then_some(patch)
         };
         self.patch_job(app, (&place, name), patch).await

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use krake_kube_api::Cause;
 use krake_model::Viewed as _;
 use krake_model::keys::FINISH_WITHIN;
-use krake_model::keys::REQUIRE;
+use krake_model::keys::{REQUIRE, RESUMABLE};
 use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::level::Feature;
 use krake_node_federation::federation::Federation;
@@ -76,8 +76,8 @@ pub(super) fn warning(old: Option<&Value>, job: &Value) -> Option<String> {
 }
 
 /// The faults of an Application, by a key that is the same wherever the fault is written.
-fn faults(application: &Value, is_allowed: bool) -> BTreeMap<String, Cause> {
-    let mut faults = BTreeMap::new();
+fn faults(application: &Value, allows: &dyn Fn(Feature) -> bool) -> BTreeMap<String, Cause> {
+    let (mut faults, is_allowed) = (BTreeMap::new(), allows(Feature::WaitingJobs));
     let needs = Feature::WaitingJobs.needs();
     if !is_allowed && !application["spec"]["ttlAfterFinished"].is_null() {
         faults.insert(String::new(), Cause::new("spec.ttlAfterFinished", &needs));
@@ -89,6 +89,9 @@ fn faults(application: &Value, is_allowed: bool) -> BTreeMap<String, Cause> {
         {
             Err(why) => why,
             Ok(Some(_)) if !is_allowed => format!("{FINISH_WITHIN} {needs}"),
+            Ok(Some(timing)) if timing.is_resumable && !allows(Feature::Pauses) => {
+                format!("{RESUMABLE} {}", Feature::Pauses.needs())
+            }
             Ok(timing) => match possible.original.map(Timing::read) {
                 // The owner reads the manifests before it has chosen a site.
                 Some(Ok(written)) if written != timing => {
@@ -109,13 +112,13 @@ pub(crate) fn new_fault(catalog: &Catalog, old: &Value, new: &Value) -> Option<C
     if old["spec"] == new["spec"] {
         return None;
     }
-    added(old, new, Feature::WaitingJobs.is_allowed(catalog))
+    added(old, new, &|feature| feature.is_allowed(catalog))
 }
 
-fn added(old: &Value, new: &Value, is_allowed: bool) -> Option<Cause> {
-    let mut found = faults(new, is_allowed);
+fn added(old: &Value, new: &Value, allows: &dyn Fn(Feature) -> bool) -> Option<Cause> {
+    let mut found = faults(new, allows);
     if !found.is_empty() {
-        let known = faults(old, is_allowed);
+        let known = faults(old, allows);
         found.retain(|key, _| !known.contains_key(key));
     }
     found.into_values().next()
@@ -123,7 +126,7 @@ fn added(old: &Value, new: &Value, is_allowed: bool) -> Option<Cause> {
 
 #[cfg(test)]
 mod tests {
-    use krake_model::keys::{PREEMPTIBLE, PRIORITY, WITH_NAMESPACE};
+    use krake_model::keys::{DURATION, PREEMPTIBLE, PRIORITY, WITH_NAMESPACE};
     use serde_json::json;
 
     use super::*;
@@ -134,8 +137,19 @@ mod tests {
     }
 
     #[test]
+    fn a_resumable_job_needs_level_5() {
+        let mut app = app("2h");
+        let annotations = &mut app["spec"]["source"]["manifests"][0]["metadata"]["annotations"];
+        (annotations[RESUMABLE], annotations[DURATION]) = ("true".into(), "1h".into());
+        let at = |level| added(&Value::Null, &app, &|feature| feature.is_allowed_at(level));
+        assert!(at(4).unwrap().message.contains("needs level 5") && at(5).is_none());
+    }
+
+    #[test]
     fn only_what_a_write_adds_is_refused() {
-        let why = |old: &Value, new: &Value, is_allowed| Some(added(old, new, is_allowed)?.message);
+        let why = |old: &Value, new: &Value, is_allowed: bool| {
+            Some(added(old, new, &|_| is_allowed)?.message)
+        };
         let (none, good, bad) = (Value::Null, app("1h"), app("soon"));
         assert_eq!(why(&none, &good, true), None);
         assert!(why(&good, &bad, true).unwrap().contains("not a duration"));

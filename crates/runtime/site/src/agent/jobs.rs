@@ -1,4 +1,5 @@
-//! Starts the Jobs that wait at this site, when their hour and their turn have come.
+//! Starts the Jobs that wait at this site, when their hour and their turn have come, and pauses the
+//! resumable ones in bad hours.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -69,6 +70,19 @@ fn explain(job: &mut JobStatus, answer: Option<&Answer>, is_plain: bool) {
     };
     // The next revision of an Application could start a larger Job under this name.
     job.uncounted = is_plain && (job.barred || answer == Some(&BEYOND_QUOTA));
+}
+
+/// The time until the site looks at a Job again that waits, or may pause.
+fn next_look(job: &JobStatus) -> Option<Duration> {
+    let change = match job.state {
+        JobState::Waiting => job.start,
+        JobState::Started => job.hours.iter().find(|run| run.0 == job.start)?.1,
+        JobState::Ended => return None,
+    };
+    match Duration::from_millis(change.millis_since(now())) {
+        Duration::ZERO => Some(LOOK_INTERVAL),
+        time => Some(time.min(LOOK_INTERVAL)),
+    }
 }
 
 part! {
@@ -148,12 +162,13 @@ impl Jobs {
         };
         let (mut due, site) = (Vec::new(), OnceLock::new());
         let site = || site.get_or_init(|| self.site(backend));
+        let has_queue = backend.has_queue();
         let plan = |is_allowed: &mut dyn FnMut(&TimedJob, &Value) -> bool| match observed
             .jobs
             .is_empty()
         {
             true => Default::default(),
-            false => self.plan_jobs(site(), run, observed, is_allowed),
+            false => self.plan_jobs((site(), has_queue), run, observed, is_allowed),
         };
         plan(&mut |job, manifest| {
             due.push((job.clone(), manifest.clone()));
@@ -191,6 +206,10 @@ impl Jobs {
         }
         let mut pauses = Vec::new();
         for job in &starting {
+            if job.state == JobState::Waiting {
+                pauses.push(self.pause(backend, assignment, job, &mut all).await);
+                continue;
+            }
             let pods = answers.get(&*job.name).and_then(Answer::pods);
             pauses.push(
                 self.start(backend, assignment, (&job.name, pods), Some(job))
@@ -214,18 +233,7 @@ impl Jobs {
                 _ => LOOK_INTERVAL,
             });
         }
-        let (now, waiting) = (
-            now(),
-            all.iter().filter(|job| job.state == JobState::Waiting),
-        );
-        let next = waiting.map(|job| Duration::from_millis(job.start.millis_since(now)));
-        pauses.extend(next.map(|pause| {
-            if pause.is_zero() {
-                LOOK_INTERVAL
-            } else {
-                pause.min(LOOK_INTERVAL)
-            }
-        }));
+        pauses.extend(all.iter().filter_map(next_look));
         (all, pauses.into_iter().min())
     }
 
@@ -250,10 +258,37 @@ impl Jobs {
         PAUSE_MIN
     }
 
+    /// Pauses a Job until its better hours. If that fails, `all` keeps showing that it runs.
+    async fn pause(
+        &self,
+        backend: &SiteBackend,
+        assignment: &Assignment,
+        plan: &JobStatus,
+        all: &mut [JobStatus],
+    ) -> Duration {
+        let (app, job) = (&assignment.app, &plan.name);
+        if let Err(error) = backend
+            .driver
+            .stop_job(assignment.uid, job, Some(plan))
+            .await
+        {
+            warn!(%app, job, %error, "a Job could not be paused");
+            let last = self
+                .running(&backend.name, assignment.uid, job)
+                .and_then(|one| one.started);
+            if let Some((shown, last)) = all.iter_mut().find(|one| *one == plan).zip(last) {
+                *shown = last;
+            }
+            return LOOK_INTERVAL;
+        }
+        info!(%app, "{}", plan.sentence());
+        PAUSE_MIN
+    }
+
     /// Stops a run of a CronJob, so that it waits for its turn.
     async fn stop(&self, backend: &SiteBackend, assignment: &Assignment, job: &str) -> Duration {
         let app = &assignment.app;
-        if let Err(error) = backend.driver.stop_job(assignment.uid, job).await {
+        if let Err(error) = backend.driver.stop_job(assignment.uid, job, None).await {
             warn!(%app, job, %error, "a run that overlaps an earlier one could not be queued");
             return LOOK_INTERVAL;
         }
@@ -342,7 +377,7 @@ impl Jobs {
 
     fn plan_jobs(
         &self,
-        site: &SiteState,
+        (site, has_queue): (&SiteState, bool),
         run: &Run,
         observed: &Observed,
         is_allowed: &mut dyn FnMut(&TimedJob, &Value) -> bool,
@@ -368,6 +403,7 @@ impl Jobs {
                 .as_ref()
                 .unwrap_or(&definitions.defaults.weights),
             definitions,
+            has_queue,
             now: now(),
         };
         planner.plan_all(&observed.jobs, is_deferred, |job, manifest| {
@@ -375,17 +411,22 @@ impl Jobs {
         })
     }
 
+    fn running(&self, backend: &str, of: AppUid, name: &str) -> Option<TimedJob> {
+        let all = self.running.lock();
+        let mut jobs = all.get(&(of, backend.to_owned()))?.iter();
+        jobs.find(|job| job.name == name).cloned()
+    }
+
     /// The Job of an application with this name, if it may have waited, and runs now.
     pub fn running_job(&self, backend: &str, of: AppUid, name: &str) -> Option<RunningJob> {
-        let all = self.running.lock();
-        let job = all
-            .get(&(of, backend.to_owned()))?
-            .iter()
-            .find(|job| job.name == name)?;
+        let job = self.running(backend, of, name)?;
         let started = job.started.as_ref();
+        // Each run after a pause has another delay, so it needs an account of its own.
+        let resumed = started.filter(|one| one.pauses > 0);
+        let run = resumed.map_or(String::new(), |one| format!("/{}", one.pauses));
         Some(RunningJob {
-            account: account_named(&format!("{of}/{name}/{}", job.created)),
-            waited: started.map_or(0, |one| one.start.millis_since(one.submitted)),
+            account: account_named(&format!("{of}/{name}/{}{run}", job.created)),
+            waited: started.map_or(0, JobStatus::delay),
         })
     }
 

@@ -66,6 +66,11 @@ impl Default for QueueState {
 }
 
 impl SiteBackend {
+    /// Whether any work waits for capacity here.
+    pub(crate) fn has_queue(&self) -> bool {
+        self.queue.tickets.lock().is_backed_up()
+    }
+
     /// Uses the queue and the promises. They are always locked in this order.
     pub(super) fn with_queue<T>(
         &self,

@@ -234,7 +234,7 @@ impl Capacity {
         let Some(backend) = self.context.backend(&job.backend) else {
             return;
         };
-        match backend.driver.stop_job(job.uid, &job.name).await {
+        match backend.driver.stop_job(job.uid, &job.name, None).await {
             Ok(()) => info!(
                 job = job.name,
                 "stopped, because the site is above its power limit"

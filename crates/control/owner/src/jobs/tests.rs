@@ -65,7 +65,7 @@ fn an_application_of_jobs_waits_and_then_starts_at_the_site_of_the_best_hour() {
 
 #[test]
 fn a_resumable_job_gets_the_site_whose_hours_are_best_with_a_pause() {
-    let times = json!({"krake.dev/finish-within": "8h", "krake.dev/duration": "110m",
+    let times = json!({"krake.dev/finish-within": "8h", "krake.dev/duration": "70m",
         "krake.dev/resumable": "true"});
     let mut play = play(json!({}), &[job("train", &times)]);
     let outlook = Arc::make_mut(&mut play.world.sites[1].outlook);

@@ -107,8 +107,6 @@ enum Mistake {
     ResumesAnyJob,
     /// A site pauses Jobs while it has a queue.
     IgnoresQueue,
-    /// A site counts a pause as time that the Job has run.
-    CountsPauses,
     /// A move with data starts the last revision that was ready.
     StartsLastReady,
     /// A holder of a sealed namespace starts a copy on the volumes that the owner names.

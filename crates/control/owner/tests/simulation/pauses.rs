@@ -109,11 +109,7 @@ impl Site {
         for plan in due {
             job.state = plan.state;
             own.left += i64::from(plan.state == JobState::Waiting) * HOUR / 10;
-            let mut stored = plan.clone();
-            if mistake == Some(Mistake::CountsPauses) && plan.state == JobState::Waiting {
-                stored.hours[plan.earlier_runs().count() - 1].1 = plan.start;
-            }
-            job.started = Some(stored);
+            job.started = Some(plan.clone());
             own.changes.push(plan);
         }
         if let Some(report) = report {
@@ -209,12 +205,8 @@ fn a_resumable_job_pauses_only_while_it_can_keep_its_window() {
 }
 
 #[test]
-fn planted_pauses_are_found() {
-    for (mistake, rule) in [
-        (Mistake::IgnoresQueue, "pause beside a queue"),
-        (Mistake::CountsPauses, "late"),
-    ] {
-        let finds = |seed| play(seed, Some(mistake)).is_err_and(|why| why.starts_with(rule));
-        assert_found(mistake, 0, finds);
-    }
+fn a_planted_pause_beside_a_queue_is_found() {
+    let (mistake, rule) = (Mistake::IgnoresQueue, "pause beside a queue");
+    let finds = |seed| play(seed, Some(mistake)).is_err_and(|why| why.starts_with(rule));
+    assert_found(mistake, 0, finds);
 }

@@ -152,6 +152,8 @@ impl Planner<'_> {
                 guessed: chosen.guessed,
                 ..at_once.clone()
             }),
+            // It can still pause when the queue has gone.
+            (_, None) if is_resumable && self.has_queue => None,
             (Some(window), None) => {
                 let best = best_start(&[self.site], self.weights, self.definitions, &window, now);
                 let known = (std::slice::from_ref(self.site), self.definitions);

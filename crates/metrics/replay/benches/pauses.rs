@@ -138,7 +138,7 @@ impl Job {
             hours.replan(&self.window, last, self.runs, has_queue)
         } else {
             let mut window = self.window;
-            if play.way == Way::AtOnce {
+            if play.way == Way::AtOnce || window.is_resumable && has_queue {
                 window.deadline = window.submitted.plus_millis(WORK);
             }
             let sites = Vec::from_iter(play.sites.iter().map(|at| &grid.sites[*at]));
@@ -170,7 +170,7 @@ impl Play {
         let mut jobs = std::mem::take(&mut self.jobs);
         let has_queue = jobs.iter().any(|job| job.ticket.is_some());
         for job in jobs.iter_mut().filter(|job| job.ticket.is_none()) {
-            let is_news = now >= job.look.0 || job.last.is_some() && job.look.1 != has_queue;
+            let is_news = now >= job.look.0 || job.window.is_resumable && job.look.1 != has_queue;
             if is_news && (job.window.is_resumable || !job.runs) {
                 let start = Some(job.plan(self, grid, has_queue, now)).filter(|start| *start > now);
                 let since = (now.as_millis() - job.window.seed as i64) % HOUR;

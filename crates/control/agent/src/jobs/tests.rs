@@ -159,6 +159,8 @@ fn a_queue_or_its_user_keeps_a_resumable_job_from_pausing_and_ends_its_pause() {
     assert_eq!(paused.hours[0], (hour(0), hour(1)));
     assert_eq!(look(&paused, false, &usual, 2).0, 0);
     for (has_queue, orders) in [(true, &usual), (false, &urged)] {
+        let new = (manifest.clone(), held("Job"));
+        assert_eq!(plan_beside(has_queue, new, orders, 0).0, 1);
         assert_eq!(look(&running, has_queue, orders, 1).0, 0);
         let (due, resumed) = look(&paused, has_queue, orders, 2);
         assert_eq!(

@@ -244,6 +244,12 @@ fn better_hour(plan: &JobStatus) -> String {
     format!("for a better hour, until {start}")
 }
 
+/// What a Job waits for that has its site already.
+fn held_or_paused(held: Option<&JobStatus>, application: &Value, name: &str) -> Option<String> {
+    let paused = plan_of(application, name).filter(is_early);
+    held.map(held_for).or(paused.as_ref().map(better_hour))
+}
+
 /// Explains a run of a plain CronJob. Only a run that may wait is in the status of its namespace.
 fn explain_run(run: JobStatus, is_moving: bool) -> JobWhy {
     let (state, waits) = match run.state {
@@ -464,9 +470,7 @@ pub(super) fn explain(parts: &ApiParts, app: &AppKey) -> Option<(JobWhy, Option<
             (Some(why), child.is_some().then(|| app.clone()))
         }
         Some(Placed::Alone) if site.is_some() || held.is_some() => {
-            let paused = plan_of(running, &name).filter(is_early);
-            let waits = held.map(held_for).or(paused.as_ref().map(better_hour));
-            (waits, Some(app.clone()))
+            (held_or_paused(held, running, &name), Some(app.clone()))
         }
         Some(Placed::Alone) if own.progress != Progress::Suspended => {
             let (waits, more) = turn(parts, app, (&job, &own));

@@ -244,6 +244,12 @@ fn better_hour(plan: &JobStatus) -> String {
     format!("for a better hour, until {start}")
 }
 
+/// What a Job waits for that has its site already.
+fn held_or_paused(held: Option<&JobStatus>, application: &Value, name: &str) -> Option<String> {
+    let paused = plan_of(application, name).filter(is_early);
+    held.map(held_for).or(paused.as_ref().map(better_hour))
+}
+
 /// Explains a run of a plain CronJob. Only a run that may wait is in the status of its namespace.
 fn explain_run(run: JobStatus, is_moving: bool) -> JobWhy {
     let (state, waits) = match run.state {
@@ -258,6 +264,7 @@ fn explain_run(run: JobStatus, is_moving: bool) -> JobWhy {
         site: Some(run.site),
         placed: "with its namespace, because it is a run of a CronJob".to_owned(),
         waits,
+        plan: None,
         cause: None,
         has_no_output: false,
         array: None,
@@ -463,7 +470,7 @@ pub(super) fn explain(parts: &ApiParts, app: &AppKey) -> Option<(JobWhy, Option<
             (Some(why), child.is_some().then(|| app.clone()))
         }
         Some(Placed::Alone) if site.is_some() || held.is_some() => {
-            (held.map(held_for), Some(app.clone()))
+            (held_or_paused(held, running, &name), Some(app.clone()))
         }
         Some(Placed::Alone) if own.progress != Progress::Suspended => {
             let (waits, more) = turn(parts, app, (&job, &own));
@@ -501,6 +508,7 @@ pub(super) fn explain(parts: &ApiParts, app: &AppKey) -> Option<(JobWhy, Option<
             site,
             placed,
             waits,
+            plan: planned.filter(|plan| more.is_none() && !plan.hours.is_empty()),
             cause: cause_of(view),
             has_no_output: job["status"]["reason"] == NODE_LOST || is_invalid(&job),
             array,

@@ -87,7 +87,7 @@ use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
 use self::catalog_protocol::CatalogServer;
-use self::dashboard::{Dashboard, events, files};
+use self::dashboard::{Dashboard, events, files, work};
 use self::definitions::Definitions;
 use self::dependents::Call;
 use self::guard::{Admitted, Failures};
@@ -267,6 +267,8 @@ fn guarded_routes(way: Way) -> Routes {
         ),
         ("/v1/session/tickets", post(sessions::ticket)),
         (events::PATH, get(events::stream)),
+        (work::LIST, get(work::list)),
+        (work::ONE, get(work::show)),
         ("/v1/manifests", post(manifests::read)),
         ("/v1/tokens/{id}", delete(tokens::revoke_token)),
         (LEAVING, delete(cancel_leaving)),

@@ -9,6 +9,9 @@
   import { links, route } from './lib/route.svelte';
   import Application from './pages/Application.svelte';
   import Applications from './pages/Applications.svelte';
+  import Job from './pages/Job.svelte';
+  import Jobs from './pages/Jobs.svelte';
+  import JobsBySite from './pages/JobsBySite.svelte';
   import Login from './pages/Login.svelte';
   import Overview from './pages/Overview.svelte';
   import Savings from './pages/Savings.svelte';
@@ -20,7 +23,7 @@
 
   let isLoggingIn = $state(true);
   let loginError = $state('');
-  const [page, first, second] = $derived(route.path.split('/'));
+  const [page, first, second, third] = $derived(route.path.split('/'));
   const isOverview = $derived(page === '' || page === 'login');
 
   async function arrive() {
@@ -58,6 +61,10 @@
         {#if isOverview}<Overview />
         {:else if page === 'apps' && second}<Application namespace={first} name={second} />
         {:else if page === 'apps'}<Applications />
+        {:else if page === 'jobs' && second}
+          <Job namespace={first} name={third ? `${second}/${third}` : second} />
+        {:else if page === 'jobs' && first}<Jobs namespace={first} />
+        {:else if page === 'jobs'}<JobsBySite />
         {:else if page === 'sites' && first}<Site name={first} />
         {:else if page === 'sites'}<Sites />
         {:else if page === 'savings'}<Savings />

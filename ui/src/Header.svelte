@@ -11,6 +11,7 @@
   const PAGES = [
     ['Overview', links.overview],
     ['Applications', links.apps],
+    ['Jobs', links.jobs],
     ['Sites', links.sites],
     ['Savings', links.savings],
     ['What if', links.whatIf],

@@ -7,6 +7,7 @@ pub(super) mod events;
 mod feed;
 pub(super) mod files;
 mod findings;
+pub(super) mod work;
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};

@@ -21,7 +21,8 @@ use krake_access::roles;
 use krake_kube_api::serve::Peer;
 use krake_kube_api::service::asked::{Asked, Hide, Permit};
 use krake_kube_api::{ApiError, Rights};
-use krake_model::plain::is_custom_group;
+use krake_model::jobs::JobKind;
+use krake_model::plain::{app_of_job, is_custom_group};
 use krake_node_catalog::kinds::GROUP;
 use krake_node_catalog::kinds::access::{CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, ROLE_BINDINGS};
 use krake_node_catalog::kinds::plain::OF_ROLES;
@@ -32,7 +33,7 @@ use krake_node_site::pods::right_to;
 use krake_workload::secrets;
 use parking_lot::Mutex;
 
-use super::dashboard::events;
+use super::dashboard::{events, work};
 use super::json::refuse;
 use super::{
     ApiState, LEAVING, REVISIONS, Shared, TRAFFIC, WHY, Way, backup, definitions, operators, seals,
@@ -166,6 +167,11 @@ fn right_for_path(request: &Request) -> Wanted {
     {
         Some(WHY | REVISIONS | TRAFFIC) => {
             Wanted::new("get", GROUP, "applications").of(&part(3), &part(4))
+        }
+        Some(work::LIST) => work::listing(JobKind::Job, &part(3)),
+        Some(work::ONE) => {
+            let app = app_of_job(&part(3), &part(4));
+            Wanted::new("get", GROUP, "applications").of(&app.namespace, &app.name)
         }
         Some(seals::PATH) if request.method().is_safe() => {
             Wanted::new("get", "", "namespaces").of(&part(3), &part(3))

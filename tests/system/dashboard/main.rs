@@ -31,7 +31,8 @@ const FILES: &[(&str, &str)] = &files![
     "login.spec.ts",
     "pages.spec.ts",
     "stream.spec.ts",
-    "trouble.spec.ts"
+    "trouble.spec.ts",
+    "work.spec.ts"
 ];
 
 /// Starts the OpenID provider, and makes it the issuer `campus`.

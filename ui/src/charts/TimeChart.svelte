@@ -29,6 +29,12 @@
     isPartial?: (at: number) => boolean;
     /** What a hatched period means. */
     hatching?: string;
+    /** Periods that stand out, each with its start and its end. */
+    spans?: number[][];
+    /** What these periods mean. */
+    spanned?: string;
+    /** The present, if the chart goes beyond it. */
+    now?: number;
     height?: number;
   }
   let {
@@ -39,6 +45,9 @@
     marks = [],
     isPartial,
     hatching = 'data missing',
+    spans = [],
+    spanned,
+    now,
     height = 190,
   }: Props = $props();
   const id = $props.id();
@@ -86,6 +95,11 @@
         ? `M${x(allTimes[at])},${TOP}H${x(allTimes[at + 1])}V${bottom}H${x(allTimes[at])}z`
         : '',
     ),
+  );
+  const bands = $derived(
+    spans
+      .filter(([start, end]) => end >= from && start <= to)
+      .map(([start, end]) => [x(Math.max(start, from)), x(Math.min(end, to))]),
   );
   const shown = $derived(marks.filter((mark) => mark.time >= from && mark.time <= to));
   const symbols = (isFailure: boolean, shape: string) => {
@@ -153,6 +167,13 @@
         {/if}
       {/each}
       <path d={area.join('')} style:fill={lines[0].color} opacity="0.15" />
+      {#each bands as [start, end], index (index)}
+        <rect class="span" x={start} y={TOP} width={Math.max(end - start, 3)} height={bottom - TOP} />
+      {/each}
+      {#if now !== undefined && now >= from && now <= to}
+        <path class="now" d="M{x(now)},{TOP - 6}V{bottom}" />
+        <text x={x(now)} y={TOP - 10} text-anchor="middle">now</text>
+      {/if}
       {#each lines as line, index (line.name)}
         <path
           class="line"
@@ -176,7 +197,7 @@
     </div>
   {/if}
 </div>
-{#if lines.length > 1 || merged > 1 || shown.length || gaps.some(Boolean)}
+{#if lines.length > 1 || merged > 1 || shown.length || bands.length || gaps.some(Boolean)}
   <ul class="row small muted">
     {#each lines.length > 1 ? lines : [] as line, index (line.name)}
       <li>
@@ -193,6 +214,7 @@
     {/each}
     {#if shown.some((mark) => !mark.isFailure)}<li><span class="move">◆</span> move</li>{/if}
     {#if shown.some((mark) => mark.isFailure)}<li><span class="failure">✕</span> failure</li>{/if}
+    {#if bands.length}<li><span class="swatch span"></span>{spanned}</li>{/if}
     {#if gaps.some(Boolean)}<li>▨ {hatching}</li>{/if}
     {#if merged > 1}<li>means of {merged} hours</li>{/if}
   </ul>
@@ -226,6 +248,14 @@
     stroke: var(--bad);
     stroke-width: 2;
     color: var(--bad);
+  }
+  .span {
+    fill: var(--series-1);
+    background: var(--series-1);
+    opacity: 0.4;
+  }
+  .now {
+    stroke: var(--edge);
   }
   .cursor {
     fill: var(--text);

@@ -12,7 +12,7 @@ export interface AppObject {
 export interface Pod {
   metadata: {
     name: string;
-    labels: Record<string, string>;
+    labels?: Record<string, string>;
     ownerReferences?: { kind: string; name: string }[];
   };
   spec: { containers: { name: string }[] };

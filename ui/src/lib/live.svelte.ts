@@ -38,6 +38,13 @@ class Live {
       for (const site of sites) counts.set(site, (counts.get(site) ?? 0) + 1);
     return counts;
   });
+  /** The number of plain Jobs that run at each site. */
+  jobsAt = $derived.by(() => {
+    const counts = new Map<string, number>();
+    for (const { site, running } of this.summary?.jobs ?? [])
+      if (site) counts.set(site, (counts.get(site) ?? 0) + running);
+    return counts;
+  });
 
   take(update: Update) {
     const {

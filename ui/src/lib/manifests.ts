@@ -46,7 +46,7 @@ export function workloadOf({ metadata }: Pod): string {
   const [owner] = metadata.ownerReferences ?? [];
   if (owner?.kind === 'ReplicaSet') return `Deployment/${owner.name.replace(/-[^-]+$/, '')}`;
   if (owner) return `${owner.kind}/${owner.name}`;
-  const machine = metadata.labels['krake.dev/machine'];
+  const machine = metadata.labels?.['krake.dev/machine'];
   return machine ? `VirtualMachine/${machine}` : 'Pods';
 }
 

@@ -30,11 +30,16 @@ const write = () => history.replaceState(null, '', url);
 export const links = {
   overview: BASE,
   apps: `${BASE}apps`,
+  jobs: `${BASE}jobs`,
   sites: `${BASE}sites`,
   savings: `${BASE}savings`,
   whatIf: `${BASE}what-if`,
   app: (app: { namespace: string; name: string }) =>
     `${BASE}apps/${encodeURIComponent(app.namespace)}/${encodeURIComponent(app.name)}`,
+  jobsOf: (namespace: string) => `${BASE}jobs/${encodeURIComponent(namespace)}`,
+  /** The name of a Pod or of an operator's Job has its kind before it, as in `Pod/train`. */
+  job: (namespace: string, name: string) =>
+    `${BASE}jobs/${[namespace, ...name.split('/')].map(encodeURIComponent).join('/')}`,
   site: (name: string) => `${BASE}sites/${encodeURIComponent(name)}`,
 };
 

@@ -2,6 +2,7 @@
 import type { Flow, Pin } from '../map/Map.svelte';
 import { GREY, badnessOf, shade } from './colors';
 import { count } from './format';
+import { fullness, percentFull } from './fullness';
 import { ago, live } from './live.svelte';
 import type { Site } from './types';
 import { measure } from './words';
@@ -58,21 +59,36 @@ export function rank(metric: string, read = valueOf, isDown = isCutOff): Ranked[
 
 export const hasPlace = ({ location }: Site) => !!(location.latitude || location.longitude);
 
-/** The marks for the map. Their order is by name, so that labels stay when values change. */
-export const pinsOf = (ranked: Ranked[], apps = live.appsAt): Pin[] =>
+/** The user's applications and running Jobs at a site. It names only what is there. */
+export function guestsOf(site: string, apps = count(live.appsAt.get(site) ?? 0, 'application')) {
+  const jobs = live.jobsAt.get(site);
+  return [live.appsAt.has(site) && apps, jobs && count(jobs, 'Job')].filter(Boolean).join(', ');
+}
+
+/**
+ * The marks for the map. Their order is by name, so that labels stay when values change. `apps` are
+ * the numbers of a scenario, which does not say how full a site would be.
+ */
+export const pinsOf = (ranked: Ranked[], apps?: Map<string, number>): Pin[] =>
   ranked
     .filter(({ site }) => hasPlace(site))
-    .map(({ site, color, text, isDown }): Pin => ({
-      name: site.name,
-      place: [site.location.longitude, site.location.latitude],
-      color,
-      text: isCutOff(site)
-        ? `${site.state.toLowerCase()}, ${count(apps.get(site.name) ?? 0, 'application')}`
-        : text,
-      apps: apps.get(site.name) ?? 0,
-      state: site.state,
-      isDown,
-    }))
+    .map(({ site, color, text, isDown }): Pin => {
+      const size = (apps ?? live.appsAt).get(site.name) ?? 0;
+      const guests = apps ? count(size, 'application') : guestsOf(site.name);
+      const full = apps || isDown ? undefined : fullness(site);
+      const line = isCutOff(site) ? [site.state.toLowerCase(), guests] : [text, percentFull(full)];
+      return {
+        name: site.name,
+        place: [site.location.longitude, site.location.latitude],
+        color,
+        text: line.filter(Boolean).join(', '),
+        guests: isCutOff(site) ? '' : guests,
+        apps: size + (apps ? 0 : (live.jobsAt.get(site.name) ?? 0)),
+        full,
+        state: site.state,
+        isDown,
+      };
+    })
     .sort((a, b) => (a.name < b.name ? -1 : 1));
 
 /** One arc for each pair of sites. */

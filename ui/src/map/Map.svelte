@@ -6,7 +6,11 @@
     color: string;
     /** The second line of the label. */
     text: string;
+    /** The number in its middle, and what that counts. */
     apps: number;
+    guests: string;
+    /** The share of its capacity that is taken. */
+    full?: number;
     state: string;
     isDown: boolean;
   }
@@ -109,7 +113,7 @@
         data-site={mark.name}
         data-state={mark.state}
       >
-        <title>{mark.name}: {mark.text}, {count(mark.apps, 'application')}</title>
+        <title>{mark.name}: {mark.text}{mark.guests && `, ${mark.guests}`}</title>
         {#if label && isCrowded}<path
             class="leader"
             d="M{x},{y}L{label.x + label.width / 2},{label.y + 18}"
@@ -121,6 +125,18 @@
           r={radius + (isCrowded ? 4 : 7)}
           style:fill={mark.color}
         />
+        {#if mark.full}
+          <circle
+            class="full"
+            cx={x}
+            cy={y}
+            r={radius + (isCrowded ? 2.5 : 4)}
+            stroke-width={isCrowded ? 3 : 5}
+            pathLength="1"
+            stroke-dasharray="{mark.full} 1"
+            transform="rotate(-90 {x} {y})"
+          />
+        {/if}
         <circle class="dot" cx={x} cy={y} r={radius} style:fill={mark.color} />
         {#if mark.isDown}
           <path class="cross" d="M{x - 6},{y - 6}l12,12m0,-12l-12,12" />
@@ -194,6 +210,10 @@
   }
   a:hover .halo {
     opacity: 0.5;
+  }
+  .full {
+    fill: none;
+    stroke: var(--muted);
   }
   .dot {
     stroke: var(--card);

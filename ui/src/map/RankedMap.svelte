@@ -38,7 +38,8 @@
           {measure(lowerIsBetter ? max : min, range)}
         </li>
       {/if}
-      <li><span class="ring">n</span> applications</li>
+      <li><span class="ring">n</span> applications{apps ? '' : ' and Jobs'}</li>
+      {#if !apps}<li><span class="ring full"></span> how full</li>{/if}
       <li>
         <b class="arrow">→</b>
         {arcs}{flows.length > ARCS ? `; the ${ARCS} largest of ${flows.length} routes` : ''}
@@ -72,6 +73,12 @@
     text-align: center;
     border: 2px solid var(--edge);
     border-radius: 50%;
+  }
+  .full {
+    height: 1.3rem;
+    border: 4px solid var(--muted);
+    border-left-color: var(--line);
+    rotate: 45deg;
   }
   .arrow {
     color: var(--busy);

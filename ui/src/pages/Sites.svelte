@@ -1,5 +1,6 @@
 <script lang="ts">
   import { count, number } from '../lib/format';
+  import { fullness, percentFull } from '../lib/fullness';
   import { live } from '../lib/live.svelte';
   import { links } from '../lib/route.svelte';
   import { isCutOff, lastHeard, stateOf } from '../lib/sites';
@@ -59,6 +60,9 @@
           </Column>
           <Column heading="Applications" {row}>
             {number(live.appsAt.get(row.name) ?? 0)}
+          </Column>
+          <Column heading="Capacity" {row}>
+            {(!isCutOff(row) && percentFull(fullness(row))) || 'unknown'}
           </Column>
           <Column heading="Version" {row}>{row.version ?? 'unknown'}</Column>
           <Column heading="Votes in" {row}>

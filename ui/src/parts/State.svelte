@@ -4,6 +4,7 @@
     good: ['Alive', 'Running', 'Ready', 'Healthy', 'All is well', 'Succeeded', 'Completed'],
     busy: [
       'Pending',
+      'Waiting',
       'Progressing',
       'Moving',
       'Deleting',

@@ -18,7 +18,7 @@ pub use self::applications::{Placement, StoredApp};
 pub use self::event::SeenGateway;
 #[cfg(test)]
 pub(crate) use self::event::Update;
-pub use self::jobs::StoredJob;
+pub use self::jobs::{JobDetails, JobRow, StoredJob};
 pub use self::model::{Cursor, Examined, Model};
 pub use self::scope::Scope;
 pub use self::sites::SeenSite;

@@ -45,6 +45,7 @@ pub struct Why {
 
 /// The field `job` of the answer about the Application of a plain Job.
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct JobWhy {
     /// What the Job does, such as `waits` or `has succeeded`.
     pub state: String,

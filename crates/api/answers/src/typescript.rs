@@ -8,7 +8,7 @@ use krake_savings::{Report, SiteHistory};
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value};
 
-use crate::dashboard::Update;
+use crate::dashboard::{JobDetails, Update};
 use crate::decisions::{Plan, Why};
 use crate::revisions::Revisions;
 use crate::traffic::Traffic;
@@ -21,6 +21,7 @@ const WIDTH: usize = 100;
 fn schemas() -> Map<String, Value> {
     let mut generator = SchemaSettings::default().for_serialize().into_generator();
     generator.subschema_for::<Update>();
+    generator.subschema_for::<JobDetails>();
     generator.subschema_for::<Why>();
     generator.subschema_for::<Plan>();
     generator.subschema_for::<Revisions>();

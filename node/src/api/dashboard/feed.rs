@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
 use krake_answers::dashboard::{
-    Cursor, Examined, Model, Scope, SeenGateway, SeenSite, StoredApp, StoredJob,
+    Cursor, Examined, JobRow, Model, Scope, SeenGateway, SeenSite, StoredApp, StoredJob,
 };
 use krake_answers::health::{self, View};
 use krake_consensus::Entry;
 use krake_gossip::Seen;
+use krake_model::jobs::JobKind;
 use krake_model::{AppKey, GroupId, NodeId, Revision, Timestamp, Viewed as _};
 use krake_node_catalog::catalog::{Catalog, parse};
 use krake_node_catalog::clock::now;
@@ -119,6 +120,19 @@ impl Feed {
             examined.checks = self.examinations.of_checks(shared);
         }
         self.model.event(&scope, examined, cursor, now())
+    }
+
+    /// The plain Jobs of these kinds in a namespace, in no order.
+    pub(super) fn jobs(
+        &mut self,
+        catalog: &Catalog,
+        namespace: &str,
+        kinds: &[JobKind],
+    ) -> Vec<JobRow> {
+        self.read_jobs(catalog);
+        let all = self.jobs.values().flat_map(|(_, jobs)| jobs.values());
+        let rows = all.filter_map(|(_, job)| job.as_ref()?.row_in(namespace, kinds));
+        rows.cloned().collect()
     }
 
     fn update(&mut self, shared: &ApiState) {

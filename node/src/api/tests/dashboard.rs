@@ -1,5 +1,7 @@
 //! The dashboard's files, sessions and stream.
 
+use std::collections::BTreeSet;
+
 use axum::body::BodyDataStream;
 
 use super::rights::{binding, object};
@@ -395,4 +397,43 @@ async fn manifests_are_read_and_other_kinds_are_refused() {
             .await
             .is_problem(422, "krake::invalid-application");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_user_gets_the_kinds_of_jobs_that_it_may_list() {
+    const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
+    let node = Node::with_users().await;
+    let spec = json!({"restartPolicy": "Never", "containers": [{"name": "c", "image": "busybox"}]});
+    let job = json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "a.b"},
+        "spec": {"template": {"spec": spec}}});
+    let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a.b"}, "spec": spec});
+    node.create("/apis/batch/v1/namespaces/own/jobs", &job)
+        .await;
+    node.create("/apis/batch/v1/namespaces/other/jobs", &job)
+        .await;
+    node.create("/api/v1/namespaces/own/pods", &pod).await;
+    let role = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole",
+        "metadata": {"name": "jobs"},
+        "rules": [{"verbs": ["list"], "apiGroups": ["batch"], "resources": ["jobs"]}]});
+    node.create(&format!("{RBAC}/clusterroles"), &role).await;
+    let bindings = format!("{RBAC}/namespaces/own/rolebindings");
+    node.create(&bindings, &binding("n-jobs", "n", "jobs", true))
+        .await;
+
+    let (limited, viewer) = (node.token_of('n'), node.token_of('v'));
+    let listed = node.until_answer(&limited, "/v1/jobs/own", 200).await;
+    assert_eq!(names(&listed.json()), ["a.b"]);
+    let listed = node.get_with(&viewer, "/v1/jobs/own").await.json();
+    assert_eq!(
+        BTreeSet::from_iter(names(&listed)),
+        ["Pod/a.b", "a.b"].into()
+    );
+
+    let path = "/v1/jobs/own/Pod%2Fa.b";
+    assert_eq!(node.get_with(&limited, path).await.status, 403);
+    let details = node.get_with(&viewer, path).await.json();
+    assert_eq!(details["why"]["state"], "waits");
+    assert_eq!(details["pods"], "fieldSelector=metadata.name%3Da.b");
+    let missing = node.get_with(&viewer, "/v1/jobs/own/none").await;
+    missing.is_problem(404, "krake::not-found");
 }

@@ -44,6 +44,8 @@ pub(super) const ROUTES: &[(&str, &str, &str)] = &[
     ("/v1/plan", "POST", ALL),
     ("/v1/simulate", "POST", ALL),
     (WHY, "GET", "veaf"),
+    (work::LIST, "GET", "veaf"),
+    (work::ONE, "GET", "veaf"),
     (REVISIONS, "GET", "veaf"),
     (REVISIONS, "POST", "eaf"),
     (TRAFFIC, "GET", "veaf"),

@@ -7,6 +7,7 @@
   import Column from '../../parts/Column.svelte';
   import Paged from '../../parts/Paged.svelte';
   import Table from '../../parts/Table.svelte';
+  import JobSite from '../jobs/JobSite.svelte';
 
   const STATES = ['waiting', 'running', 'succeeded', 'failed'] as const;
   const counts = $derived(live.summary?.jobs ?? []);
@@ -16,15 +17,11 @@
   <Card title="Jobs by site">
     <Paged items={counts} size={20}>
       {#snippet children(rows)}
-        <Table {rows} key={(row) => `${row.namespace}/${row.site ?? ''}`}>
+        <Table {rows} key={(row) => `${row.namespace}/${row.site ?? ''}/${row.split}`}>
           {#snippet columns(row)}
-            <Column heading="Namespace" {row}>{row.namespace}</Column>
+            <Column heading="Namespace" {row}><a href={links.jobsOf(row.namespace)}>{row.namespace}</a></Column>
             <Column heading="Site" {row}>
-              {#if row.site}
-                <a class="name" href={links.site(row.site)}>{row.site}</a>
-              {:else}
-                <span class="muted">no site yet</span>
-              {/if}
+<JobSite site={row.site} split={row.split} />
             </Column>
             {#each STATES as state (state)}
               <Column heading={sentence(state)} class="number" {row}>{number(row[state])}</Column>

@@ -1,11 +1,12 @@
 <!-- @component The map, and the ranking beside it. -->
 <script lang="ts">
   import { isNamespace } from '../../lib/api.svelte';
-  import { count } from '../../lib/format';
+  import { fullness, percentFull } from '../../lib/fullness';
   import { live } from '../../lib/live.svelte';
   import { links, route } from '../../lib/route.svelte';
   import { movesOf } from '../../lib/moves';
-  import { flowsOf, lastHeard, metricOr, rank, stateOf } from '../../lib/sites';
+  import { flowsOf, guestsOf, lastHeard, metricOr, rank, stateOf } from '../../lib/sites';
+  import type { Site } from '../../lib/types';
   import { metricName, metricNames } from '../../lib/words';
   import RankedMap from '../../map/RankedMap.svelte';
   import Card from '../../parts/Card.svelte';
@@ -27,12 +28,12 @@
       .map((move) => ({ ...move, isActive: false })),
   );
 
-  /** The applications at a site: by name if they are few. */
-  function guests(site: string) {
-    const size = live.appsAt.get(site) ?? 0;
-    if (size === 0 || size > 4) return count(size, 'application');
-    const here = live.apps.filter((app) => app.sites.includes(site));
-    return here.map((app) => (isNamespace(app) ? app.namespace : app.name)).join(', ');
+  /** How full a site is, and the user's work there. Applications have their names if they are few. */
+  function usage(site: Site) {
+    const isFew = (live.appsAt.get(site.name) ?? 0) <= 4;
+    const here = isFew ? live.apps.filter((app) => app.sites.includes(site.name)) : undefined;
+    const names = here?.map((app) => (isNamespace(app) ? app.namespace : app.name)).join(', ');
+    return [percentFull(fullness(site)), guestsOf(site.name, names)].filter(Boolean).join(' · ');
   }
 </script>
 
@@ -61,7 +62,7 @@
                   <span style:width="{Math.max(share * 100, 1)}%" style:background={color}></span>
                 </div>
                 <div class="row apart small muted">
-                  {isDown ? lastHeard(site) : guests(site.name)}
+                  {isDown ? lastHeard(site) : usage(site)}
                   {#if stateOf(site) !== 'Alive'}<State state={stateOf(site)} />{/if}
                 </div>
               </li>

@@ -112,8 +112,10 @@ pub(crate) struct RecentMove {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct JobCounts {
     pub(super) namespace: String,
-    /// Null for the Jobs that have no site yet.
+    /// Null for the Jobs that have no site yet, and for split ones.
     pub(super) site: Option<String>,
+    /// Whether they are arrays whose parts are placed by themselves.
+    pub(super) split: bool,
     pub(super) waiting: usize,
     pub(super) running: usize,
     pub(super) succeeded: usize,

@@ -1,30 +1,94 @@
-//! The numbers of plain Jobs, for each namespace and site.
+//! Plain Jobs: their numbers for each namespace and site, and the answers of `/v1/jobs`.
 
 use std::collections::BTreeMap;
 
 use krake_model::Viewed as _;
-use krake_model::keys::SITE;
+use krake_model::jobs::{JobKind, JobStatus};
+use krake_model::keys::{PART, PLACED, SITE};
+use krake_model::plain::app_of_job;
 use krake_workload::jobs::{JobView, Progress};
+use serde::{Deserialize as _, Serialize};
 use serde_json::Value;
 
+use super::applications::shortened;
 use super::event::JobCounts;
+use super::field;
 use super::scope::Scope;
+use crate::decisions::JobWhy;
+use crate::health::{Health, HealthState};
 
-/// What is counted of a stored Job.
+/// What is counted and listed of a stored Job.
 pub struct StoredJob {
     namespace: String,
-    site: Option<String>,
+    kind: JobKind,
     progress: Progress,
+    row: JobRow,
+}
+
+/// A plain Job in the answer of `/v1/jobs/NAMESPACE`.
+#[derive(Clone, Serialize)]
+#[serde(rename_all = "camelCase")]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct JobRow {
+    /// Its name. Work of another kind has that kind before it, as in `Pod/train`.
+    name: String,
+    /// `Waiting`, `Running`, `Suspended`, `Succeeded` or `Failed`.
+    state: &'static str,
+    /// Where it runs, or has run. Null for a split Job.
+    site: Option<String>,
+    /// Whether it is an array whose parts are placed by themselves.
+    split: bool,
+    created_at: String,
+}
+
+/// The answer of `/v1/jobs/NAMESPACE/NAME`.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct JobDetails {
+    row: JobRow,
+    /// What `krakectl why` says about it.
+    why: JobWhy,
+    /// What is wrong with the Application that runs it, or that waits ahead of it.
+    trouble: Option<String>,
+    /// Why its site was chosen, while it has an Application of its own.
+    choice: Option<String>,
+    /// Its hours, if it may wait.
+    plan: Option<JobStatus>,
+    /// The weights of the metrics by which those hours are chosen.
+    weights: BTreeMap<String, f64>,
+    /// The query that lists the pods with its output.
+    pods: String,
+    /// Whether each of those pods has an index.
+    indexed: bool,
+    /// The first indexes that have failed permanently, as in `3,7-9`.
+    failed_indexes: Option<String>,
 }
 
 impl StoredJob {
-    /// Reads a plain object. `None` if it does not run once.
+    /// Reads a plain object. `None` if it does not run once, or is only a part of an array.
     pub fn of(job: &Value) -> Option<Self> {
-        JobView::job(job).map(|_| Self {
-            namespace: job.view().namespace().to_owned(),
-            site: job.view().annotation(SITE).map(str::to_owned),
-            progress: Progress::of_plain(job),
+        let own = job.view();
+        let view = JobView::job(job).filter(|_| own.label(PART).is_none())?;
+        let split = own.annotation(PLACED) == Some("split");
+        let progress = Progress::of_plain(job);
+        Some(Self {
+            namespace: own.namespace().to_owned(),
+            kind: view.kind,
+            progress,
+            row: JobRow {
+                name: view.label(),
+                state: progress.word(),
+                site: own.annotation(SITE).filter(|_| !split).map(str::to_owned),
+                split,
+                created_at: field(&job["metadata"]["creationTimestamp"]),
+            },
         })
+    }
+
+    /// Its row, if it is of this namespace and of one of these kinds.
+    pub fn row_in(&self, namespace: &str, kinds: &[JobKind]) -> Option<&JobRow> {
+        (self.namespace == namespace && kinds.contains(&self.kind)).then_some(&self.row)
     }
 
     /// The number that it is part of.
@@ -38,16 +102,64 @@ impl StoredJob {
     }
 }
 
+/// The query for the pods of a Job. The output of a RayJob is that of the Job that submits it.
+fn pods_of(label: &str) -> String {
+    let (kind, name) = JobKind::split(label);
+    let selector = match kind {
+        JobKind::Job | JobKind::CronJob | JobKind::RayJob => "labelSelector=job-name",
+        JobKind::Pod => "fieldSelector=metadata.name",
+        JobKind::JobSet => "labelSelector=jobset.sigs.k8s.io/jobset-name",
+        JobKind::PyTorchJob => "labelSelector=training.kubeflow.org/job-name",
+    };
+    format!("{selector}%3D{name}")
+}
+
+impl JobDetails {
+    /// `application` and `placement` are the Job's own, or else those of its namespace. `health` is
+    /// that of the Application that tells more than `why`.
+    pub fn of(
+        job: &Value,
+        why: JobWhy,
+        (application, placement): (&Value, &Value),
+        health: Option<Health>,
+    ) -> Option<Self> {
+        let StoredJob { namespace, row, .. } = StoredJob::of(job)?;
+        let is_own = application.view().name() == app_of_job(&namespace, &row.name).name;
+        let decision = &placement["status"]["decision"];
+        let choice = decision["reason"].as_str();
+        let choice = choice.filter(|_| is_own && !decision["chosen"].is_null());
+        let mut plans = krake_workload::list(&application["status"], "jobs").iter();
+        let plan = plans.find(|plan| plan["name"] == *row.name);
+        let is_bad = |health: &Health| health.state <= HealthState::Degraded;
+        Some(Self {
+            why,
+            trouble: health.filter(is_bad).and_then(|health| health.cause),
+            choice: choice.map(str::to_owned),
+            plan: plan.and_then(|plan| JobStatus::deserialize(plan).ok()),
+            weights: field(&decision["weights"]),
+            pods: pods_of(&row.name),
+            indexed: job["spec"]["completionMode"] == "Indexed",
+            failed_indexes: (job["status"]["failedIndexes"].as_str())
+                .filter(|indexes| !indexes.is_empty())
+                .map(shortened),
+            row,
+        })
+    }
+}
+
 /// Counts Jobs, in the order of their namespaces and sites.
 pub(super) fn count<'a>(jobs: impl Iterator<Item = &'a StoredJob>) -> Vec<JobCounts> {
     let mut rows = BTreeMap::new();
     for job in jobs {
-        let (namespace, site) = (&job.namespace, job.site.as_ref());
-        let row = rows.entry((namespace, site)).or_insert_with(|| JobCounts {
-            namespace: namespace.clone(),
-            site: site.cloned(),
-            ..JobCounts::default()
-        });
+        let (namespace, site, split) = (&job.namespace, job.row.site.as_ref(), job.row.split);
+        let row = rows
+            .entry((namespace, site, split))
+            .or_insert_with(|| JobCounts {
+                namespace: namespace.clone(),
+                site: site.cloned(),
+                split,
+                ..JobCounts::default()
+            });
         *job.counter(row) += 1;
     }
     rows.into_values().collect()
@@ -97,10 +209,57 @@ mod tests {
         let in_lab = Wanted::new("list", "batch", "jobs").of("lab", "");
         let scope = Scope::of("ann", &["lab", "shop"], &[], |wanted| *wanted == in_lab);
         let expected = json!([
-            {"namespace": "lab", "site": null, "waiting": 1, "running": 0, "succeeded": 0, "failed": 0},
-            {"namespace": "lab", "site": "oslo", "waiting": 2, "running": 1, "succeeded": 1, "failed": 1},
+            {"namespace": "lab", "site": null, "split": false, "waiting": 1, "running": 0, "succeeded": 0, "failed": 0},
+            {"namespace": "lab", "site": "oslo", "split": false, "waiting": 2, "running": 1, "succeeded": 1, "failed": 1},
         ]);
         assert_eq!(event(&model, &scope)["jobs"], expected);
+    }
+
+    fn array(metadata: &Value) -> Value {
+        json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata,
+            "spec": {"completionMode": "Indexed"}, "status": {"failedIndexes": "3,7-9"}})
+    }
+
+    #[test]
+    fn a_split_job_has_no_single_site_and_its_parts_are_no_jobs() {
+        let notes = json!({PLACED: "split", SITE: "oslo"});
+        let whole = StoredJob::of(&array(&json!({"namespace": "lab", "annotations": notes})));
+        let counted = json!(count(whole.iter()));
+        assert_eq!(
+            (&counted[0]["site"], &counted[0]["split"]),
+            (&Value::Null, &json!(true))
+        );
+        assert!(StoredJob::of(&array(&json!({"labels": {PART: "a"}}))).is_none());
+    }
+
+    #[test]
+    fn the_details_of_a_job_have_only_its_own_plan_and_choice() {
+        let job = array(&json!({"namespace": "lab", "name": "train"}));
+        let why = json!({"state": "waits", "site": null, "placed": "", "waits": null});
+        let plan = |name: &str| {
+            let time = Timestamp::from_millis(0);
+            json!({"name": name, "site": name, "state": "Waiting",
+                "submitted": time, "start": time, "deadline": time})
+        };
+        let decision = json!({"reason": "best", "chosen": {}, "weights": {"price": 1.0}});
+        let details = |app: &str| {
+            let application = json!({"metadata": {"name": app},
+                "status": {"jobs": [plan("other"), plan("train")]}});
+            let stored = (&application, &json!({"status": {"decision": decision}}));
+            json!(JobDetails::of(
+                &job,
+                JobWhy::deserialize(&why).unwrap(),
+                stored,
+                None
+            ))
+        };
+        let (own, staying) = (details("job_train"), details("objects"));
+        assert_eq!(own["choice"], "best");
+        assert_eq!(own["pods"], "labelSelector=job-name%3Dtrain");
+        assert_eq!(own["failedIndexes"], "3,7-9");
+        assert_eq!(staying["choice"], Value::Null);
+        assert_eq!(staying["plan"]["site"], "train");
+        assert_eq!(staying["weights"], json!({"price": 1.0}));
     }
 
     #[test]

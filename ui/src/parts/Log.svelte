@@ -1,8 +1,8 @@
 <!-- @component The log of a container, as it is written. -->
 <script lang="ts">
   import { tick } from 'svelte';
-  import { messageOf, pieces, send } from '../../lib/api.svelte';
-  import { sentence } from '../../lib/format';
+  import { messageOf, pieces, send } from '../lib/api.svelte';
+  import { sentence } from '../lib/format';
 
   let { path }: { path: string } = $props();
   const KEPT_CHARACTERS = 200_000;

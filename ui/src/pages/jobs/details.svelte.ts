@@ -1,0 +1,53 @@
+// The details of the Jobs that a list shows. In a long queue, each one takes the node some time, so
+// they are asked for one after the other, and the list does not wait for them.
+import { onMount } from 'svelte';
+import { ask, messageOf } from '../../lib/api.svelte';
+import { jobsPath } from '../../lib/jobs';
+import type { JobDetails, JobRow } from '../../lib/types';
+
+const [IDLE_MILLIS, LASTS_MILLIS, TIMEOUT_MILLIS] = [100, 5000, 30_000];
+
+interface Answer {
+  details?: JobDetails;
+  error?: string;
+  /** When to ask again. */
+  due: number;
+}
+
+/** A reason is never shown beside another state than its own. */
+const keyOf = (row: JobRow) => [row.name, row.createdAt, row.state, row.site].join(' ');
+
+/** Keeps the details of these rows current, while the calling component exists. */
+export function detailsOf(namespace: () => string, rows: () => JobRow[]) {
+  let answers = $state.raw<Record<string, Answer | undefined>>({});
+  const dueOf = (row: JobRow) => answers[keyOf(row)]?.due ?? 0;
+
+  async function load(row: JobRow, stop: AbortSignal) {
+    const start = Date.now();
+    const signal = AbortSignal.any([stop, AbortSignal.timeout(TIMEOUT_MILLIS)]);
+    const answer = await ask<JobDetails>(jobsPath(namespace(), row.name), { signal }).then(
+      (details) => ({ details }),
+      (failure) => ({ error: messageOf(failure) }),
+    );
+    if (stop.aborted) return;
+    // An open page keeps a node busy for a tenth of the time at most.
+    const due = Date.now() + Math.max(LASTS_MILLIS, (Date.now() - start) * 10 * rows().length);
+    const shown = rows().map((one) => [keyOf(one), answers[keyOf(one)]]);
+    answers = { ...Object.fromEntries(shown), [keyOf(row)]: { ...answer, due } };
+  }
+
+  async function follow(stop: AbortSignal) {
+    while (!stop.aborted) {
+      const [next] = rows().toSorted((a, b) => dueOf(a) - dueOf(b));
+      if (next && dueOf(next) <= Date.now() && !document.hidden) await load(next, stop);
+      else await new Promise((resolve) => setTimeout(resolve, IDLE_MILLIS));
+    }
+  }
+
+  onMount(() => {
+    const stop = new AbortController();
+    follow(stop.signal);
+    return () => stop.abort();
+  });
+  return (row: JobRow) => answers[keyOf(row)];
+}

@@ -72,6 +72,7 @@ export const snapshot = {
     playedDay: [],
   },
   metrics: METRICS,
+  jobs: [],
   findings: [
     {
       problem: 'site-13 is lost',

@@ -6,7 +6,10 @@ import { inOrder, reasonOf } from '../src/lib/jobs.ts';
 
 test('a site is as full as its scarcest resource', () => {
   const total = { cpuMillis: 4000, memoryBytes: 100, pods: 0 };
-  const backend = (cpuMillis, memoryBytes) => ({ total, free: { cpuMillis, memoryBytes, pods: 0 } });
+  const backend = (cpuMillis, memoryBytes) => ({
+    total,
+    free: { cpuMillis, memoryBytes, pods: 0 },
+  });
   assert.equal(fullness({ backends: [backend(0, 100), backend(2000, 50)] }), 0.75);
   assert.equal(fullness({ backends: [] }), undefined);
 });

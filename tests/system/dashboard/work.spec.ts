@@ -100,7 +100,7 @@ test("a viewer finds the state, the reason and the log of each Job", async ({ pa
 test("the map shows a site that is full of Jobs", async ({ page }) => {
   await logInAsOperator(page);
   const annotations = { [RUN_FOR]: "1h", "krake.dev/require": `site = ${home.name}` };
-  const jobs = Array.from({ length: 24 }, (_, index) => job(`fill-${index}`, annotations, "2"));
+  const jobs = Array.from({ length: 16 }, (_, index) => job(`fill-${index}`, annotations, "4"));
   const remove = await create(page, "full", jobs);
   const mark = onMap(page, home.name);
   await expect(mark).toContainText(/(8\d|9\d|100) % full.*\d+ Jobs/);

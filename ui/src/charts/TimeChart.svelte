@@ -168,7 +168,13 @@
       {/each}
       <path d={area.join('')} style:fill={lines[0].color} opacity="0.15" />
       {#each bands as [start, end], index (index)}
-        <rect class="span" x={start} y={TOP} width={Math.max(end - start, 3)} height={bottom - TOP} />
+        <rect
+          class="span"
+          x={start}
+          y={TOP}
+          width={Math.max(end - start, 3)}
+          height={bottom - TOP}
+        />
       {/each}
       {#if now !== undefined && now >= from && now <= to}
         <path class="now" d="M{x(now)},{TOP - 6}V{bottom}" />

@@ -34,7 +34,12 @@
 <Loaded from={answer}>
   {#snippet children(job)}
     {const { row, why, trouble, choice, plan, weights, failedIndexes } = $derived(job)}
-    {const facts = $derived({ waits: why.waits, cause: why.cause, placed: why.placed, site: choice })}
+    {const facts = $derived({
+      waits: why.waits,
+      cause: why.cause,
+      placed: why.placed,
+      site: choice,
+    })}
     {#if trouble && !hasEnded(row)}<p class="note"><Prose text={trouble} /></p>{/if}
     <Card title="It {why.state}">
       <dl class="facts">

@@ -51,52 +51,52 @@
     const ready = `${states.filter((state) => state.ready).length}/${spec.containers.length} ready`;
     const restarts = states.reduce((sum, state) => sum + state.restartCount, 0);
     const site = metadata.labels?.['krake.dev/site'] ?? 'no site yet';
- return `${site}, ${ready}, ${count(restarts, 'restart')}`;
+    return `${site}, ${ready}, ${count(restarts, 'restart')}`;
   }
 </script>
 
-  <Loaded from={answer}>
-    <Paged items={pods} size={5}>
-      {#snippet children(rows)}
-        <ul class="lines">
-          {#each rows as pod, index (index)}
-            {const { name } = $derived(pod.metadata)}
-            {const workload = $derived(workloadOf(pod))}
-            {#if !index || workloadOf(rows[index - 1]) !== workload}
-              <li class="row apart">
-                <h3>{workload}</h3>
-                <span class="small muted">{summary(workload)}</span>
-              </li>
-            {/if}
-            <li class={['row apart', { stale: pod.status.phase === 'Unknown' }]}>
-              <div>
-                {name}
-                <p class="small muted">{detail(pod)}</p>
-              </div>
-              <div class="row">
-                <State state={statusOf(pod)} />
-                <button
-                  class={['small', { primary: pod === shown }]}
-                  aria-pressed={pod === shown}
-                  aria-label="Log of {name}"
-                  onclick={() => route.set({ pod: pod === shown ? '' : name })}
-                >
-                  Log
-                </button>
-              </div>
+<Loaded from={answer}>
+  <Paged items={pods} size={5}>
+    {#snippet children(rows)}
+      <ul class="lines">
+        {#each rows as pod, index (index)}
+          {const { name } = $derived(pod.metadata)}
+          {const workload = $derived(workloadOf(pod))}
+          {#if !index || workloadOf(rows[index - 1]) !== workload}
+            <li class="row apart">
+              <h3>{workload}</h3>
+              <span class="small muted">{summary(workload)}</span>
             </li>
-          {:else}
-            <li class="empty">
-{@render none()}
-            </li>
-          {/each}
-        </ul>
-      {/snippet}
-    </Paged>
-    {#if shown}
-      {#if containers.length > 1}
-        <Choice label="Container" name="container" options={containers} value={container} />
-      {/if}
-      <Log path="{base}/{shown.metadata.name}/log?container={container}" />
+          {/if}
+          <li class={['row apart', { stale: pod.status.phase === 'Unknown' }]}>
+            <div>
+              {name}
+              <p class="small muted">{detail(pod)}</p>
+            </div>
+            <div class="row">
+              <State state={statusOf(pod)} />
+              <button
+                class={['small', { primary: pod === shown }]}
+                aria-pressed={pod === shown}
+                aria-label="Log of {name}"
+                onclick={() => route.set({ pod: pod === shown ? '' : name })}
+              >
+                Log
+              </button>
+            </div>
+          </li>
+        {:else}
+          <li class="empty">
+            {@render none()}
+          </li>
+        {/each}
+      </ul>
+    {/snippet}
+  </Paged>
+  {#if shown}
+    {#if containers.length > 1}
+      <Choice label="Container" name="container" options={containers} value={container} />
     {/if}
-  </Loaded>
+    <Log path="{base}/{shown.metadata.name}/log?container={container}" />
+  {/if}
+</Loaded>

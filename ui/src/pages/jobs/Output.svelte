@@ -28,7 +28,12 @@
   {#if job.why.hasNoOutput}
     <p class="empty">It has failed without pods, so it has no output.</p>
   {:else}
-    <PodList {namespace} query={job.pods + (job.indexed ? ofIndex : '')} version={job.row.state} open>
+    <PodList
+      {namespace}
+      query={job.pods + (job.indexed ? ofIndex : '')}
+      version={job.row.state}
+      open
+    >
       No site reports a pod of this {job.indexed ? 'index' : 'Job'}.
     </PodList>
   {/if}

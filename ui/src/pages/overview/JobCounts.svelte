@@ -19,9 +19,11 @@
       {#snippet children(rows)}
         <Table {rows} key={(row) => `${row.namespace}/${row.site ?? ''}/${row.split}`}>
           {#snippet columns(row)}
-            <Column heading="Namespace" {row}><a href={links.jobsOf(row.namespace)}>{row.namespace}</a></Column>
+            <Column heading="Namespace" {row}>
+              <a href={links.jobsOf(row.namespace)}>{row.namespace}</a>
+            </Column>
             <Column heading="Site" {row}>
-<JobSite site={row.site} split={row.split} />
+              <JobSite site={row.site} split={row.split} />
             </Column>
             {#each STATES as state (state)}
               <Column heading={sentence(state)} class="number" {row}>{number(row[state])}</Column>

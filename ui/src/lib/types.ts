@@ -88,6 +88,32 @@ export interface AppTransfer {
  */
 export type AppUid = string;
 
+/** How far an Indexed Job is, in numbers of indexes. */
+export interface ArrayProgress {
+  /** Those that have succeeded. */
+  done: number;
+  /** When it ends at its present rate. */
+  ends: Timestamp | null;
+  /** Those that have failed permanently. */
+  failed: number;
+  /** Those that run now. */
+  running: number;
+  /** The sites that run some, or have run some. */
+  sites: ArraySite[];
+  /** All its indexes. */
+  total: number;
+}
+
+/** The indexes of an Indexed Job at one site. */
+export interface ArraySite {
+  /** Those that have succeeded. */
+  done: number;
+  /** Those that run now. */
+  running: number;
+  /** The name of the site. */
+  site: string;
+}
+
 /** A backend of a site. */
 export interface Backend {
   free: Resources;
@@ -444,10 +470,46 @@ export interface JobCounts {
   failed: number;
   namespace: string;
   running: number;
-  /** Null for the Jobs that have no site yet. */
+  /** Null for the Jobs that have no site yet, and for split ones. */
   site: string | null;
+  /** Whether they are arrays whose parts are placed by themselves. */
+  split: boolean;
   succeeded: number;
   waiting: number;
+}
+
+/** The answer of `/v1/jobs/NAMESPACE/NAME`. */
+export interface JobDetails {
+  /** Why its site was chosen, while it has an Application of its own. */
+  choice: string | null;
+  /** The first indexes that have failed permanently, as in `3,7-9`. */
+  failedIndexes: string | null;
+  /** Whether each of those pods has an index. */
+  indexed: boolean;
+  /** Its hours, if it may wait. */
+  plan: JobStatus | null;
+  /** The query that lists the pods with its output. */
+  pods: string;
+  row: JobRow;
+  /** What is wrong with the Application that runs it, or that waits ahead of it. */
+  trouble: string | null;
+  /** The weights of the metrics by which those hours are chosen. */
+  weights: Record<string, number>;
+  /** What `krakectl why` says about it. */
+  why: JobWhy;
+}
+
+/** A plain Job in the answer of `/v1/jobs/NAMESPACE`. */
+export interface JobRow {
+  createdAt: string;
+  /** Its name. Work of another kind has that kind before it, as in `Pod/train`. */
+  name: string;
+  /** Where it runs, or has run. Null for a split Job. */
+  site: string | null;
+  /** Whether it is an array whose parts are placed by themselves. */
+  split: boolean;
+  /** `Waiting`, `Running`, `Suspended`, `Succeeded` or `Failed`. */
+  state: string;
 }
 
 /** How far a Job is that may wait. */
@@ -465,20 +527,46 @@ export interface JobStatus {
   guessed?: boolean;
   /** Whether it is due, and its site holds it back. */
   held?: boolean;
+  /** The past and the planned runs of a resumable Job, each with its beginning and its end. */
+  hours?: Timestamp[][];
   /** Whether it has started too late to finish by then. */
   late?: boolean;
   /** The name of the Job. Work of another kind has that kind before it, as in `Pod/train`. */
   name: string;
+  /** How often it has paused for better hours. It has a pause now if it is also `Waiting`. */
+  pauses?: number;
   /** What the waiting is expected to save, such as `57% carbon (180 instead of 420 g/kWh)`. */
   saves?: string[];
   /** The site where it runs, or is planned to run. */
   site: string;
-  /** When it has started, or is planned to start. */
+  /** When it has started, or is planned to start. After a pause, this is about its new run. */
   start: Timestamp;
   /** How far it is. */
   state: JobState;
   /** The beginning of its window. */
   submitted: Timestamp;
+  /**
+   * Whether its quota leaves it out, because it was barred. It needs that quota again to start.
+   */
+  uncounted?: boolean;
+}
+
+/** The field `job` of the answer about the Application of a plain Job. */
+export interface JobWhy {
+  /** The progress of an Indexed Job. */
+  array?: ArrayProgress;
+  /** Why it has failed, if its status says that. */
+  cause?: string;
+  /** Whether it has failed without pods, so that it has no output. */
+  hasNoOutput?: boolean;
+  /** Whether it is placed by itself or with its namespace, and why. */
+  placed: string;
+  /** Where it runs, or has run. */
+  site: string | null;
+  /** What the Job does, such as `waits` or `has succeeded`. */
+  state: string;
+  /** What it waits for in its namespace, and how many Jobs are ahead. */
+  waits: string | null;
 }
 
 /** The geographic location of a site. */

@@ -41,6 +41,14 @@ pub fn widened(mut job: Value, pods: usize) -> Value {
     job
 }
 
+/// The same Job with so many indexes, and so many pods at once.
+pub fn array(job: Value, completions: usize, parallelism: usize) -> Value {
+    let mut job = widened(job, parallelism);
+    (job["spec"]["completionMode"], job["spec"]["completions"]) =
+        ("Indexed".into(), completions.into());
+    job
+}
+
 /// The same Job with its namespace.
 pub fn tied(mut job: Value) -> Value {
     job["metadata"]["annotations"][krake_model::keys::WITH_NAMESPACE] = "true".into();
@@ -75,6 +83,8 @@ pub struct Run {
     pub namespace: String,
     /// The name of its Job.
     pub name: String,
+    /// Its index, if its Job is Indexed.
+    pub index: Option<u64>,
     /// Its site.
     pub site: String,
     /// Its Kubernetes node.
@@ -101,6 +111,8 @@ fn note(all: &mut BTreeMap<String, Run>, site: &str, event: &str) -> Option<()> 
     let run = all.entry(text("/metadata/uid")?).or_insert(Run {
         namespace: text("/metadata/labels/team")?,
         name: text("/metadata/labels/work")?,
+        index: text("/metadata/labels/batch.kubernetes.io~1job-completion-index")
+            .and_then(|index| index.parse().ok()),
         site: site.to_owned(),
         machine: text("/spec/nodeName")?,
         start: now,

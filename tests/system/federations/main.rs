@@ -2,7 +2,9 @@
 //! `cargo test --workspace`.
 
 mod adoption;
+mod arrays;
 mod assigned;
+mod attempts;
 mod batches;
 mod bursts;
 mod calls;

@@ -5,6 +5,7 @@
 //! objects go. It never raises a generation, and a second call changes nothing.
 
 mod assigned;
+mod attempts;
 mod budgets;
 mod copies;
 #[cfg(test)]
@@ -31,11 +32,13 @@ use serde_json::Value;
 
 use crate::batch::Placed;
 
+pub use self::attempts::{is_overdue, keep_deadline};
 pub use self::copies::{SiteCopy, Standing};
 pub use self::ends::NODE_LOST;
 pub use self::invalid::is_invalid;
 pub use self::rollouts::HASH;
 pub(crate) use self::rollouts::revision_of;
+pub(crate) use self::status::put_condition;
 pub use self::warnings::Warning;
 
 /// What is known of a namespace.
@@ -57,6 +60,10 @@ pub struct Namespace<'a> {
     pub serving: &'a [(String, String)],
     /// Whether Jobs get a note with their site. Nodes below level 4 would send it to the sites.
     pub notes_sites: bool,
+    /// Whether Jobs get notes about their earlier attempts. The same holds for these below level 5.
+    pub notes_attempts: bool,
+    /// Whether each site runs all Jobs.
+    pub repeats_jobs: bool,
     /// The digests of the Jobs and Pods whose end the owner has recorded.
     pub ended: &'a [String],
     /// The sites in the owner's decision about these manifests.
@@ -104,7 +111,9 @@ pub fn reflect(namespace: Namespace<'_>, now: Timestamp) -> Changes {
             changes.removed.push(object);
             continue;
         }
-        if let Some(seen) = copies::seen(stored, copies) {
+        // The status of an array comes from its parts.
+        let is_split = Placed::of(stored) == Some(Placed::Split);
+        if let Some(seen) = copies::seen(stored, copies).filter(|_| !is_split) {
             assigned::show(&mut object, &seen, objects);
             status::show(&mut object, &seen, now);
             if kind(stored) == "Ingress" {
@@ -130,6 +139,14 @@ pub fn reflect(namespace: Namespace<'_>, now: Timestamp) -> Changes {
                     message,
                 }));
             }
+        }
+        if kind(stored) == "Job" {
+            attempts::keep_indexes(&mut object, stored, namespace);
+        }
+        if kind(stored) == "Job" && namespace.notes_attempts {
+            attempts::note_site(&mut object);
+            let due = keep_deadline(&mut object, now);
+            changes.again = changes.again.into_iter().chain(due).min();
         }
         if kind(stored) == "PodDisruptionBudget" && copies.is_empty() {
             budgets::show_without_pods(&mut object, now);

@@ -82,13 +82,15 @@ keys! {
             "it [runs at the site of its namespace](jobs.md#which-jobs-stay-with-their-namespace)",
         REQUIRE("krake.dev/require", "plain Job", User(Text("constraints, with commas"))):
             "it runs only where they hold, [beside those of its namespace](jobs.md#constraints-of-one-job)",
+        SPLIT("krake.dev/split", "plain Indexed Job", User(Flag)):
+            "whether it [may run at several sites](jobs.md#arrays)",
         FINISH_WITHIN("krake.dev/finish-within", "Job, CronJob", User(Time)):
             "it [waits for the best hour](../jobs.md), and has to be finished in this time",
         DURATION("krake.dev/duration", "Job, CronJob", User(Time)):
             "it counts as running for this long",
         RESUMABLE("krake.dev/resumable", "Job", User(Flag)):
             "it continues from its checkpoints, so it [pauses in bad hours](../jobs.md#jobs-that-may-pause)",
-        START_NOW("krake.dev/start-now", "Application",
+        START_NOW("krake.dev/start-now", "Application, array",
             User(Text("`\"true\"`, or Jobs that `krakectl start` names"))):
             "they [stop waiting](../jobs.md#starting-a-job-now)",
         OFFER("krake.dev/offer", "Service", User(Text("`\"true\"`, `\"false\"`"))):
@@ -148,7 +150,12 @@ keys! {
             "the site that runs it, or has run it; stored, but not shown",
         SITES("krake.dev/sites", "plain Job", Krake(Annotation)):
             "all sites that keep pods of it, with commas; stored, but not shown",
-        // A list has such a Job only if it selects by this label, or by its name.
+        RUN_TIME("krake.dev/run-time", "plain Job with `activeDeadlineSeconds`", Krake(Annotation)):
+            "the milliseconds of its earlier attempts, and the start of this one; stored, but not \
+            shown",
+        ARRAY("krake.dev/array", "plain Indexed Job", Krake(Annotation)):
+            "what its ended parts have done, as JSON; stored, but not shown",
+        // A list has such a Job only if it selects by this label.
         PART("krake.dev/part", "plain Job, and its pods", Krake(LabelAndAnnotation)):
             "it is a part of an array: its identity; its indexes",
         // If a Job has failed, its name follows.
@@ -203,6 +210,8 @@ keys! {
             that has had its turn",
         STARTED("krake.dev/started", "Job that has waited for its hour", Reserved(Annotation)):
             "its window, its start and its expected saving",
+        PREPARING("krake.dev/preparing", "suspended Job", Krake(Annotation)):
+            "the node is giving it its [finished indexes](jobs.md#jobs-that-are-stopped)",
         ENDED_LABEL("krake.dev/ended", "Job", Reserved(Label)):
             "it is only [kept for its log](jobs.md#jobs-that-have-ended)",
         RUN_ANNOTATION("krake.dev/hook-run", "hook", Reserved(Annotation)):

@@ -145,6 +145,7 @@ fn of_run(object: &Value, seen: &Seen<'_>, now: Timestamp) -> Value {
         return shown.status.clone();
     }
     let mut status = object["status"].clone();
+    remove(&mut status, "active");
     remove(&mut status, "ready");
     withdraw(object, &mut status, "Ready", now);
     status
@@ -189,7 +190,7 @@ pub(super) fn condition<'a>(status: &'a Value, name: &str) -> Option<&'a Value> 
 }
 
 /// Adds a condition, or replaces the one of its type.
-pub(super) fn put_condition(status: &mut Value, new: Value) {
+pub(crate) fn put_condition(status: &mut Value, new: Value) {
     let mut all = list(status, "conditions").to_vec();
     match all.iter_mut().find(|old| old["type"] == new["type"]) {
         Some(old) => *old = new,

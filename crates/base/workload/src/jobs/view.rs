@@ -8,12 +8,14 @@ use krake_model::Viewed as _;
 use krake_model::jobs::JobKind;
 use krake_model::keys::PLACED;
 use krake_model::keys::REQUIRE;
+use krake_model::keys::SPLIT;
 use krake_model::keys::{
     DURATION, PREEMPTIBLE, PRIORITY, RUN_ONCE, STOPPED, WAITING, WITH_NAMESPACE,
 };
 use serde_json::{Value, json};
 
 use super::Timing;
+use super::indexes::Indexes;
 use super::templates;
 use crate::annotations::{Read, flag, number, time};
 use crate::hooks::HOOK;
@@ -166,6 +168,11 @@ impl<'a> JobSettings<'a> {
     /// Whether it has to run at the site of its namespace.
     pub fn is_with_namespace(self) -> bool {
         flag(self.0, WITH_NAMESPACE) == Ok(Some(true))
+    }
+
+    /// Whether its user allows or forbids that it runs at several sites.
+    pub fn split(self) -> Option<bool> {
+        flag(self.0, SPLIT).ok()?
     }
 
     /// The constraints that it adds to those of its namespace.
@@ -378,10 +385,12 @@ impl<'a> JobView<'a> {
         row(self.kind).ttl
     }
 
-    /// How many more pods have to succeed. `None` if it does not say that.
+    /// How many more pods have to succeed or to fail for good. `None` if it does not say that.
     pub fn completions_left(self) -> Option<u64> {
         let all = self.object["spec"]["completions"].as_u64()?;
-        Some(all.saturating_sub(self.object["status"]["succeeded"].as_u64().unwrap_or(0)))
+        let status = &self.object["status"];
+        let open = all.saturating_sub(Indexes::of(&status["failedIndexes"]).len());
+        Some(open.saturating_sub(status["succeeded"].as_u64().unwrap_or(0)))
     }
 
     /// The number of all its pods.

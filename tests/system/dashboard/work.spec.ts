@@ -189,3 +189,22 @@ test("a paused Job shows its hours on the forecast, and what it saves", async ({
   await photograph(page, "paused");
   await page.unrouteAll({ behavior: "ignoreErrors" });
 });
+
+test("a split array is one Job, and has a log for each index", async ({ page }) => {
+  await logInAsOperator(page);
+  const spec = { completionMode: "Indexed", completions: 100, parallelism: 20 };
+  const remove = await create(page, "arrays", [job("array", { [RUN_FOR]: "1h" }, "8", spec)]);
+  await page.goto("/ui/jobs");
+  const counts = page.getByRole("row").filter({ hasText: /^\s*arrays/ });
+  await expect(counts).toHaveText([/split over sites\s*0\s*1\s*0\s*0/]);
+  await counts.getByRole("link").click();
+  await expect(page.locator("tbody tr")).toHaveText([/0 of 100 done, \d+ running at [23] sites/]);
+  await photograph(page, "split");
+  await page.getByRole("link", { name: "array", exact: true }).click();
+  await expect(page.getByRole("log")).toContainText(/pod array-\S+-0-/);
+  await page.getByLabel("Index", { exact: true }).fill("1");
+  await page.keyboard.press("Enter");
+  await expect(page.getByRole("log")).toContainText(/pod array-\S+-1-/);
+  await photograph(page, "index");
+  await remove();
+});

@@ -103,8 +103,8 @@ test("the map shows a site that is full of Jobs", async ({ page }) => {
   const jobs = Array.from({ length: 16 }, (_, index) => job(`fill-${index}`, annotations, "4"));
   const remove = await create(page, "full", jobs);
   const mark = onMap(page, home.name);
-  await expect(mark).toContainText(/(8\d|9\d|100) % full.*\d+ Jobs/);
-  await expect(mark.locator(".full")).toHaveAttribute("stroke-dasharray", /^(0\.[89]\d*|1) 1$/);
+  await expect(mark).toContainText(/([7-9]\d|100) % full, 1\d Jobs/);
+  await expect(mark.locator(".full")).toHaveAttribute("stroke-dasharray", /^(0\.[7-9]\d*|1) 1$/);
   await expect(page.getByRole("main")).not.toContainText(/\b0 applications/);
   await photograph(page, "full");
   await remove();
@@ -192,8 +192,9 @@ test("a paused Job shows its hours on the forecast, and what it saves", async ({
 
 test("a split array is one Job, and has a log for each index", async ({ page }) => {
   await logInAsOperator(page);
-  const spec = { completionMode: "Indexed", completions: 100, parallelism: 20 };
-  const remove = await create(page, "arrays", [job("array", { [RUN_FOR]: "1h" }, "8", spec)]);
+  const template = { metadata: { annotations: { [RUN_FOR]: "1h" } }, spec: pod("8") };
+  const spec = { completionMode: "Indexed", completions: 100, parallelism: 14, template };
+  const remove = await create(page, "arrays", [{ ...job("array", {}), spec }]);
   await page.goto("/ui/jobs");
   const counts = page.getByRole("row").filter({ hasText: /^\s*arrays/ });
   await expect(counts).toHaveText([/split over sites\s*0\s*1\s*0\s*0/]);

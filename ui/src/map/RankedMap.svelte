@@ -4,6 +4,7 @@
   import { live } from '../lib/live.svelte';
   import { hasPlace, pinsOf, type Ranked } from '../lib/sites';
   import { measure } from '../lib/words';
+  import Full from '../parts/Full.svelte';
   import SiteMap, { type Flow } from './Map.svelte';
 
   interface Props {
@@ -39,7 +40,7 @@
         </li>
       {/if}
       <li><span class="ring">n</span> applications{apps ? '' : ' and Jobs'}</li>
-      {#if !apps}<li><span class="ring full"></span> how full</li>{/if}
+      {#if !apps}<li><Full share={0.7} /> how full</li>{/if}
       <li>
         <b class="arrow">→</b>
         {arcs}{flows.length > ARCS ? `; the ${ARCS} largest of ${flows.length} routes` : ''}
@@ -73,12 +74,6 @@
     text-align: center;
     border: 2px solid var(--edge);
     border-radius: 50%;
-  }
-  .full {
-    height: 1.3rem;
-    border: 4px solid var(--muted);
-    border-left-color: var(--line);
-    rotate: 45deg;
   }
   .arrow {
     color: var(--busy);

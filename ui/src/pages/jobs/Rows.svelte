@@ -56,4 +56,9 @@
   .reason {
     width: min(44rem, 42vw);
   }
+  @media (max-width: 700px) {
+    .reason {
+      width: auto;
+    }
+  }
 </style>

@@ -11,6 +11,7 @@
   import RankedMap from '../../map/RankedMap.svelte';
   import Card from '../../parts/Card.svelte';
   import Choice from '../../parts/Choice.svelte';
+  import Full from '../../parts/Full.svelte';
   import Paged from '../../parts/Paged.svelte';
   import State from '../../parts/State.svelte';
 
@@ -62,7 +63,10 @@
                   <span style:width="{Math.max(share * 100, 1)}%" style:background={color}></span>
                 </div>
                 <div class="row apart small muted">
-                  {isDown ? lastHeard(site) : usage(site)}
+                  <span>
+                    {#if !isDown}<Full share={fullness(site) ?? 0} />{/if}
+                    {isDown ? lastHeard(site) : usage(site)}
+                  </span>
                   {#if stateOf(site) !== 'Alive'}<State state={stateOf(site)} />{/if}
                 </div>
               </li>

@@ -29,10 +29,10 @@ const FILES: &[(&str, &str)] = &files![
     "data.spec.ts",
     "jobs.spec.ts",
     "login.spec.ts",
+    "namespace.spec.ts",
     "pages.spec.ts",
     "stream.spec.ts",
-    "trouble.spec.ts",
-    "work.spec.ts"
+    "trouble.spec.ts"
 ];
 
 /// Starts the OpenID provider, and makes it the issuer `campus`.

@@ -29,6 +29,7 @@ const FILES: &[(&str, &str)] = &files![
     "data.spec.ts",
     "jobs.spec.ts",
     "login.spec.ts",
+    "namespace.spec.ts",
     "pages.spec.ts",
     "stream.spec.ts",
     "trouble.spec.ts"

@@ -4,6 +4,7 @@
   import { live } from '../lib/live.svelte';
   import { hasPlace, pinsOf, type Ranked } from '../lib/sites';
   import { measure } from '../lib/words';
+  import Full from '../parts/Full.svelte';
   import SiteMap, { type Flow } from './Map.svelte';
 
   interface Props {
@@ -38,7 +39,8 @@
           {measure(lowerIsBetter ? max : min, range)}
         </li>
       {/if}
-      <li><span class="ring">n</span> applications</li>
+      <li><span class="ring">n</span> applications{apps ? '' : ' and Jobs'}</li>
+      {#if !apps}<li><Full share={0.7} /> how full</li>{/if}
       <li>
         <b class="arrow">→</b>
         {arcs}{flows.length > ARCS ? `; the ${ARCS} largest of ${flows.length} routes` : ''}

@@ -45,6 +45,7 @@ pub struct Why {
 
 /// The field `job` of the answer about the Application of a plain Job.
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct JobWhy {
     /// What the Job does, such as `waits` or `has succeeded`.
     pub state: String,
@@ -54,6 +55,9 @@ pub struct JobWhy {
     pub placed: String,
     /// What it waits for in its namespace, and how many Jobs are ahead.
     pub waits: Option<String>,
+    /// The plan of a resumable Job, unless an Application explains that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub plan: Option<JobStatus>,
     /// Why it has failed, if its status says that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,

@@ -561,6 +561,8 @@ export interface JobWhy {
   hasNoOutput?: boolean;
   /** Whether it is placed by itself or with its namespace, and why. */
   placed: string;
+  /** The plan of a resumable Job, unless an Application explains that. */
+  plan?: JobStatus;
   /** Where it runs, or has run. */
   site: string | null;
   /** What the Job does, such as `waits` or `has succeeded`. */

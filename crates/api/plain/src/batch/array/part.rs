@@ -22,6 +22,8 @@ const OF_ARRAY: [&str; 5] = [
 ];
 /// The annotations that follow those of the array.
 const INHERITED: [&str; 3] = [PREEMPTIBLE, PRIORITY, REQUIRE];
+/// How the labels and annotations begin that a new part does not copy from its array.
+const NOT_COPIED: [&str; 2] = ["krake.dev/", "kubectl.kubernetes.io/"];
 /// The letters of an array's UID in the names of its parts. They keep these from users' names.
 const TAG_LETTERS: usize = 4;
 /// The letters with which the UID of a part begins like that of its array.
@@ -74,6 +76,14 @@ pub(super) fn new(job: &Value, number: u64, own: &Indexes, pods: u64) -> Value {
             "namespace": array.namespace(), "uid": uid,
             "labels": {PART: uid}, "annotations": {PART: own.to_string()}},
         "status": {"completedIndexes": others.to_string(), "succeeded": others.len()}});
+    // The policies of a site may ask for these.
+    for field in ["labels", "annotations"] {
+        let all = job["metadata"][field].as_object().into_iter().flatten();
+        for (key, value) in all.filter(|(key, _)| !NOT_COPIED.iter().any(|it| key.starts_with(it)))
+        {
+            part["metadata"][field][key] = value.clone();
+        }
+    }
     inherit(&mut part, job);
     Placed::Alone.note(&mut part);
     part

@@ -313,6 +313,15 @@ fn for_pods(job: JobView<'_>, namespace: &str, is_suspended: bool) -> String {
     }
 }
 
+/// What a Job waits for that its Application has `sent` to a site with fewer pods.
+fn narrowed_by_quota(job: JobView<'_>, sent: &Value, application: &Value) -> Option<String> {
+    let (width, all) = (width::of(sent), job.width());
+    application.app_view().active().next()?;
+    (1..all)
+        .contains(&width)
+        .then(|| format!("for its quota, which leaves it {width} of its {all} pods at once"))
+}
+
 /// What a running Job waits for if it has fewer pods than it could use.
 fn narrowed_at_site(job: &Value) -> Option<String> {
     let (view, active) = (JobView::job(job)?, job["status"]["active"].as_u64()?);
@@ -353,9 +362,7 @@ fn array_of(parts: &ApiParts, application: &Value, job: &Value) -> Option<(Array
         inherited,
     };
     let whole = (Placed::of(job) == Some(Placed::Alone)).then(|| {
-        let why = arrays
-            .why_whole(job)
-            .unwrap_or("that had the capacity for all its pods");
+        let why = arrays.why_whole(job).unwrap_or("that had the capacity for all its pods at its start; a suspension stops these, and it then resumes at all sites");
         format!("; at one site, because {why}")
     });
     Some((array::progress(job, &own, now()), whole.unwrap_or_default()))
@@ -444,9 +451,7 @@ pub(super) fn explain(parts: &ApiParts, app: &AppKey) -> Option<(JobWhy, Option<
         site.is_none() || is_suspended && !view.is_queued(),
     );
     let held = held.as_ref().filter(|_| own.progress == Progress::Waiting);
-    let narrow = sent
-        .map(width::of)
-        .filter(|width| (1..view.width()).contains(width));
+    let narrow = sent.and_then(|sent| narrowed_by_quota(view, sent, running));
     // The move waits for the Jobs that have begun.
     let mut begun = list(&application["status"], "unready").iter();
     let is_deferred = is_moving
@@ -462,15 +467,10 @@ pub(super) fn explain(parts: &ApiParts, app: &AppKey) -> Option<(JobWhy, Option<
             );
             (Some(why), Some(running.app_view().key()))
         }
-        _ if let Some(width) = narrow.filter(|_| held.is_none()) => {
-            let why = format!(
-                "for its quota, which leaves it {width} of its {} pods at once",
-                view.width()
-            );
-            (Some(why), child.is_some().then(|| app.clone()))
-        }
+        _ if narrow.is_some() && held.is_none() => (narrow, child.is_some().then(|| app.clone())),
         Some(Placed::Alone) if site.is_some() || held.is_some() => {
-            (held_or_paused(held, running, &name), Some(app.clone()))
+            let waits = held_or_paused(held, running, &name);
+            (waits.or_else(|| narrowed_at_site(&job)), Some(app.clone()))
         }
         Some(Placed::Alone) if own.progress != Progress::Suspended => {
             let (waits, more) = turn(parts, app, (&job, &own));

@@ -230,3 +230,33 @@ fn an_array_stays_whole_if_the_best_site_holds_it_or_its_pods_may_need_each_othe
         until_sites_are_empty(net);
     }
 }
+
+#[test]
+fn an_array_resumes_at_the_sites_that_are_free_then() {
+    let net = &small_sites();
+    let runs = Runs::record(net);
+    let mut array = of(20, 2, LONG);
+    succeeded(&node(net).apply(&array));
+    // First it is whole, and then it has parts.
+    for (round, country) in [(1, "SE"), (2, "FR")] {
+        let site = runs
+            .until(2 * round, SOON, |run| run.name == "array")
+            .pop()
+            .unwrap()
+            .site;
+        array["spec"]["suspend"] = true.into();
+        succeeded(&node(net).apply(&array));
+        let mut rival = krake_tests::jobs::widened(job("lab", &site, 4000, LONG), 2);
+        rival["metadata"]["annotations"]["krake.dev/require"] =
+            format!("country = {country}").into();
+        succeeded(&node(net).apply(&rival));
+        runs.until(2 * round, SOON, |run| run.namespace == "lab");
+        until("the array has stopped", || status(net)["active"].is_null());
+        array["spec"]["suspend"] = false.into();
+        succeeded(&node(net).apply(&array));
+    }
+    assert_eq!(
+        runs.until(6, SOON, |run| run.name == "array")[5].site,
+        "dresden"
+    );
+}

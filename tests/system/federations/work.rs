@@ -246,6 +246,21 @@ fn a_job_that_no_site_can_run_leaves_its_quota_to_others_and_needs_it_again() {
 }
 
 #[test]
+fn several_jobs_that_no_site_can_run_each_say_so() {
+    let net = &Testnet::small(&["--sites=1"]);
+    apply(net, &quota("3"));
+    let names = ["a", "b", "c"];
+    for (name, cpu_millis) in names.into_iter().zip([2000, 1000, 1500]) {
+        let mut barred = widened(job("default", name, cpu_millis, SHORT), 4);
+        barred["metadata"]["annotations"]["krake.dev/require"] = "country = FR".into();
+        apply(net, &barred);
+    }
+    for name in names.into_iter().cycle().take(6) {
+        explains(net, name, "country is DE");
+    }
+}
+
+#[test]
 fn a_tied_job_that_its_site_cannot_run_says_where_it_fits() {
     let net = &Testnet::small(&["--sites=3"]);
     apply(

@@ -127,6 +127,9 @@ pub struct Costs {
 pub struct DisplacedJob {
     /// The name of the Job.
     pub name: String,
+    /// The array of which it is a part.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub array: Option<String>,
     /// The site where it runs.
     pub from: String,
     /// The site where it starts over. `None`: no site fits, so it keeps running.

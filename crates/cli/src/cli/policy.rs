@@ -252,7 +252,10 @@ fn warnings(Costs { data, jobs }: &Costs) -> Vec<String> {
     let mut groups = BTreeMap::<_, Vec<&str>>::new();
     for job in jobs {
         let group = groups.entry((&job.from, &job.to, job.fails)).or_default();
-        group.push(&job.name);
+        let name = job.array.as_deref().unwrap_or(&job.name);
+        if !group.contains(&name) {
+            group.push(name);
+        }
     }
     let of_jobs = groups.into_iter().map(|((from, to, fails), names)| {
         let more = if names.len() > NAMED_MAX { ", …" } else { "" };

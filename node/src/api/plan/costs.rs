@@ -13,6 +13,7 @@ use krake_node_objects::admission::transfers::of_move;
 use krake_owner::StoredApp;
 use krake_owner::stakes::of_change;
 use krake_owner::what_if::{Fate, Supposed};
+use krake_plain::batch::array;
 use krake_plain::batch::child::Inheritance;
 use krake_spec::validate;
 use krake_workload::jobs::JobView;
@@ -65,6 +66,7 @@ fn tied_jobs(app: &StoredApp, decisions: &[DecisionRecord]) -> Vec<DisplacedJob>
     });
     let displaced = running.map(|job| DisplacedJob {
         name: job.name.clone(),
+        array: None,
         from: from.site.clone(),
         to: Some(to.site.clone()),
         fails: job.starts_once,
@@ -74,6 +76,7 @@ fn tied_jobs(app: &StoredApp, decisions: &[DecisionRecord]) -> Vec<DisplacedJob>
     });
     let runs = crons.map(|cron| DisplacedJob {
         name: cron.name.clone(),
+        array: None,
         from: from.site.clone(),
         to: Some(to.site.clone()),
         fails: true,
@@ -107,6 +110,9 @@ fn displaced_jobs(parts: &ApiParts, question: &Question) -> Vec<DisplacedJob> {
         Some(DisplacedJob {
             fails: JobView::job(job)?.starts_once(),
             name: key.job()?,
+            array: array::array_of(job.view().name())
+                .filter(|_| array::is_part(job))
+                .map(str::to_owned),
             from: app.active()?.target.site.clone(),
             to,
         })

@@ -76,6 +76,15 @@ pub fn is_array(job: &Value) -> bool {
     job["kind"] == "Job" && job["spec"]["completionMode"] == "Indexed" && !is_part(job)
 }
 
+/// Whether a Job was suspended, and has no pod any more.
+pub fn is_stopped(job: &Value) -> bool {
+    let has = |field: &str| job["status"][field].as_u64() > Some(0);
+    job["spec"]["suspend"] == true
+        && job.view().holds("Suspended")
+        && !has("active")
+        && !has("terminating")
+}
+
 /// Why an array that is placed by itself runs at one site. `services` are those of its namespace,
 /// and `could_fit` says whether an empty site could run all its pods at once.
 pub fn why_whole(job: &Value, services: &[Value], could_fit: bool) -> Option<&'static str> {
@@ -144,7 +153,7 @@ pub fn next(job: &Value, parts: &[Part<'_>], rests: Option<Timestamp>, now: Time
         .partition(|part| part.is_over() || (&part.own & &all).is_empty());
     open.extend(gone.drain(CHANGED_MAX.min(gone.len())..));
     // The parts that have a site keep their pods.
-    open.sort_by_key(|part| (!part.is_placed, part.is_suspended(), part.number()));
+    open.sort_by_key(|part| (!part.is_placed, part.number()));
     gone.iter().for_each(|part| tally.add(part));
     let mut step = Step {
         job: job.clone(),
@@ -185,7 +194,10 @@ fn schedule(job: &Value, open: &[&Part<'_>], tally: &mut Tally) -> Vec<Value> {
     let is_suspended = JobView::job(job).is_some_and(JobView::is_suspended_by_user);
     let most = if is_suspended { 0 } else { width::of(job) };
     let (mut left, mut written) = (most, Vec::new());
-    for part in open.iter().filter(|part| !part.is_over()) {
+    for part in open
+        .iter()
+        .filter(|part| !part.is_over() && !part.is_suspended())
+    {
         // The others go on without a part that waits for its site.
         let pods = part.pods().min(match part {
             _ if part.waits_for_site => most,
@@ -195,7 +207,8 @@ fn schedule(job: &Value, open: &[&Part<'_>], tally: &mut Tally) -> Vec<Value> {
         left -= if part.waits_for_site { 0 } else { pods };
         written.extend(part.following(job, pods, is_suspended));
     }
-    if !written.is_empty() || tally.rests.is_some() {
+    // The pods of a suspended part may still run.
+    if !written.is_empty() || tally.rests.is_some() || open.iter().any(|part| part.is_suspended()) {
         written.truncate(CHANGED_MAX);
         return written;
     }

@@ -23,7 +23,7 @@ use krake_plain::batch::child::{self, Inheritance, Shared};
 use krake_plain::batch::dispatch::{Child, Job, Plan, Role};
 use krake_spec::{Defaults, validate};
 use krake_workload::jobs::peers::narrowed;
-use krake_workload::jobs::{JobSettings, Trouble};
+use krake_workload::jobs::{JobSettings, Progress, Trouble};
 use krake_workload::needs::needs_of;
 use krake_workload::shipped::has_ended;
 use serde::Deserialize as _;
@@ -140,14 +140,9 @@ impl Arrays<'_> {
     ) -> anyhow::Result<()> {
         let is_turned_down = |name: &&str| {
             let child = children[name];
-            let assigned = || {
-                self.federation
-                    .catalog
-                    .assignments(&app_of_job(self.namespace, name))
-            };
-            child.is_turned_down && !child.is_barred && !child.is_placed
-                // The status follows a new assignment with a delay.
-                && assigned().is_ok_and(|all| all.iter().all(|one| one.1.copies.is_empty()))
+            child.is_turned_down
+                && !child.is_barred
+                && jobs::is_unassigned(&self.federation.catalog, &app_of_job(self.namespace, name))
         };
         let is_whole = |name: &&str| jobs[name].role == Role::Whole;
         let waiting = plan
@@ -155,7 +150,7 @@ impl Arrays<'_> {
             .iter()
             .copied()
             .filter(is_whole)
-            .filter(is_turned_down);
+            .filter(|name| is_turned_down(name) || jobs[name].progress == Progress::Suspended);
         let new = plan.created.iter().copied().filter(is_whole);
         let mut results = Vec::new();
         for name in Vec::from_iter(waiting.chain(new)) {
@@ -177,9 +172,13 @@ impl Arrays<'_> {
     }
 
     /// Splits an array that has no site, unless the best one has the capacity for all its pods.
-    /// `is_turned_down`: its owner has found no such site. Returns whether it is split now.
-    async fn split(&self, name: &str, is_turned_down: bool) -> anyhow::Result<bool> {
-        let could_split = |(_, job): &(Stored, Value)| array::why_whole(job, &[], false).is_none();
+    /// `has_to_wait`: its owner has found no such site, or its user has suspended it. Returns whether it
+    /// is split now.
+    async fn split(&self, name: &str, has_to_wait: bool) -> anyhow::Result<bool> {
+        let could_split = |(_, job): &(Stored, Value)| {
+            array::why_whole(job, &[], false).is_none()
+                && (job["spec"]["suspend"] != true || array::is_stopped(job))
+        };
         let Some((stored, job)) = self.stored(name)?.filter(could_split) else {
             return Ok(false);
         };
@@ -187,7 +186,7 @@ impl Arrays<'_> {
             return Ok(false);
         };
         // Only parts can leave out the bad hours.
-        let is_whole = !is_turned_down
+        let is_whole = !has_to_wait
             && JobSettings::of(&job).timing().is_none()
             && best.is_some_and(|best| choosing::free_at(&best).take(&job));
         if is_whole || self.why_whole_at(&job, &allowed).is_some() {

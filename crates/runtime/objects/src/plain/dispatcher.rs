@@ -36,6 +36,7 @@ use serde_json::Value;
 use super::arrays::Arrays;
 use super::composer::write_application;
 use super::jobs;
+use crate::reflect::why_barred;
 use crate::store::CatalogStore;
 use crate::stored;
 
@@ -295,7 +296,9 @@ impl Dispatcher {
         let (barred, has_quota) = (&mut known.barred, self.store.quotas.apply_to(namespace));
         let is_wanted = has_quota
             && !barred.is_empty()
-            && (compared.keys().any(|name| is_narrow(name))
+            && (compared
+                .keys()
+                .any(|name| is_narrow(name) && children[&**name].is_placed)
                 || self.has_left_out(namespace, |_, _| true));
         plan.created.sort_by_key(|name| barred.rank(jobs[name]));
         plan.created
@@ -329,9 +332,7 @@ impl Dispatcher {
         let blocked = created.as_ref().ok().and_then(|name| jobs.get((*name)?));
         if is_wanted || blocked.is_some_and(|job| !barred.keep_from(job, now())) {
             for name in plan.kept.iter().filter(|name| children[*name].is_barred) {
-                // The status follows a new assignment with a delay.
-                let assigned = catalog.assignments(&app_of_job(namespace, name));
-                if assigned.is_ok_and(|all| all.iter().all(|one| one.1.copies.is_empty())) {
+                if self.may_yield(namespace, name) {
                     self.delete(namespace, name).await?;
                     barred.note_yield(jobs[name], now());
                 }
@@ -358,6 +359,15 @@ impl Dispatcher {
         let mut new = old.clone();
         krake_plain::reflect::annotate(&mut new, SUMMARY, summary);
         Ok(write_application(&self.store, new, Some(&old), None).await?)
+    }
+
+    /// Whether a Job that no site can run still has no site, and has the event that tells its user why.
+    fn may_yield(&self, namespace: &str, name: &str) -> bool {
+        let (catalog, app) = (self.catalog(), app_of_job(namespace, name));
+        jobs::is_unassigned(catalog, &app)
+            && self
+                .job(namespace, name)
+                .is_some_and(|job| why_barred(catalog, &app, &job).is_some())
     }
 
     /// Whether such a Job stays with its namespace, and waits for the quota.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use krake_consensus::Entry;
+use krake_model::AppKey;
 use krake_model::jobs::JobKind;
 use krake_model::keys::{PART, PLACED, SITE, SITES};
 use krake_model::plain::app_of;
@@ -102,6 +103,12 @@ pub fn entries_in(catalog: &Catalog, shard: GroupId, namespace: &str) -> Vec<(St
 /// The same for one namespace.
 pub fn entries(catalog: &Catalog, namespace: &str) -> Vec<(String, Entry)> {
     entries_in(catalog, catalog.group_of(&app_of(namespace)), namespace)
+}
+
+/// Whether the Application of a Job has no site. Its status follows a new assignment with a delay.
+pub(super) fn is_unassigned(catalog: &Catalog, app: &AppKey) -> bool {
+    let slots = catalog.assignments(app);
+    slots.is_ok_and(|all| all.iter().all(|(_, slot, _)| slot.copies.is_empty()))
 }
 
 /// Whether this site should keep the pods of a Job that has ended here, or was stopped here.

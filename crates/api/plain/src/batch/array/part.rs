@@ -7,7 +7,7 @@ use krake_workload::jobs::{JobEnd, JobView};
 use krake_workload::shipped::has_ended;
 use serde_json::{Value, json};
 
-use super::{finished, status};
+use super::{finished, is_stopped, status};
 use crate::batch::Placed;
 use crate::reflect::{annotate, is_invalid};
 use crate::shown::JOB_NAMES;
@@ -146,7 +146,9 @@ impl<'a> Part<'a> {
     }
 
     pub(super) fn is_over(&self) -> bool {
-        has_ended(self.object) || self.object.view().is_deleted()
+        // Its indexes must not wait for its site when they may run again.
+        let is_stopped = self.is_suspended() && (!self.is_placed || is_stopped(self.object));
+        has_ended(self.object) || self.object.view().is_deleted() || is_stopped
     }
 
     pub(super) fn is_suspended(&self) -> bool {
@@ -208,7 +210,9 @@ impl<'a> Part<'a> {
         let mut part = self.object.clone();
         inherit(&mut part, job);
         // A part whose indexes have all ended needs no pod to end itself.
-        part["spec"]["suspend"] = (is_suspended || pods == 0 && self.pods() > 0).into();
+        if is_suspended || pods == 0 && self.pods() > 0 {
+            part["spec"]["suspend"] = true.into();
+        }
         if (1..self.pods()).contains(&pods) {
             part["spec"]["parallelism"] = pods.into();
         }

@@ -119,7 +119,8 @@ pub(super) fn write(
     if has_limit {
         status["failedIndexes"] = failed.to_string().into();
     }
-    if status["startTime"].is_null() && sum("active") + completed.len() + failures > 0 {
+    let has_begun = status["startTime"].is_null() && sum("active") + completed.len() + failures > 0;
+    if has_begun || was_suspended && !is_suspended {
         status["startTime"] = now.as_str().into();
     }
     if is_suspended != was_suspended {

@@ -73,7 +73,9 @@ fn each_index_of_an_array_has_a_result_although_a_site_dies() {
     let net = Testnet::up(&["--kube", "containers", "--sites", "3"]);
     let node = &net.sites()[0];
     let kubectl = |line: &str| node.kubectl(&Vec::from_iter(line.split(' ')));
-    let machine = node.cluster_get(&["nodes"]).unwrap()["items"][0].take();
+    let machines: Value =
+        serde_json::from_slice(&node.cluster_raw("/api/v1/nodes").stdout).unwrap();
+    let machine = &machines["items"][0];
     let cores =
         parse_quantity_millis(machine["status"]["allocatable"]["cpu"].as_str().unwrap()).unwrap();
     // Each Kubernetes node takes two pods at a time.

@@ -15,7 +15,7 @@ use krake_node_catalog::clock::now;
 use krake_node_catalog::records;
 use krake_node_objects::plain::arrays::{self, Arrays};
 use krake_node_objects::plain::jobs;
-use krake_node_objects::reflect::why_barred;
+use krake_node_objects::warnings::why_barred;
 use krake_owner::world::World as _;
 use krake_placement::decide::SiteState;
 use krake_plain::batch::Placed;

@@ -8,3 +8,4 @@ pub mod quota;
 pub mod reflect;
 pub mod store;
 mod stored;
+pub mod warnings;

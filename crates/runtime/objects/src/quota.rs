@@ -31,7 +31,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use tokio::time::Instant;
 
-use crate::plain::jobs;
 use crate::stored;
 
 /// How long a write waits for claims that are in its way, before it ends them.
@@ -302,7 +301,7 @@ impl Quotas {
                 self.catalog
                     .entries(&prefix)
                     .iter()
-                    .filter(|(_, entry)| kind.plural != jobs::PLURAL || !jobs::is_part(entry))
+                    .filter(|(_, entry)| kind.kind != "Job" || !stored::is_part(entry))
                     .for_each(|_| add(&each));
             }
         }

@@ -22,7 +22,6 @@ use krake_node_catalog::kinds::views::{self, Placement};
 use krake_node_catalog::level::Feature;
 use krake_node_catalog::records::{self, APPLICATIONS, CopyReport, ReportedState};
 use krake_owner::status::EventDraft;
-use krake_plain::batch::dispatch::Job;
 use krake_plain::reflect::{Changes, Namespace, SiteCopy, Standing, Warning, reflect};
 use krake_workload::custom::group_of;
 use krake_workload::needs::kind_of;
@@ -34,6 +33,7 @@ use tokio::sync::mpsc;
 
 use crate::plain::jobs;
 use crate::store::removals;
+use crate::warnings::{warning_name, warnings_of, why_barred};
 
 /// The pause after a namespace was written, so that the changes of a rollout share writes.
 const WRITE_PAUSE: Duration = Duration::from_secs(1);
@@ -429,32 +429,6 @@ impl Reflector {
         }
         operations
     }
-}
-
-/// How the names of an application's warnings begin. The owner deletes the events that begin with the
-/// application's name and a dot, and the warning of a Job has to outlast its Application.
-fn warnings_of(app: &AppKey) -> String {
-    let separator = if app.is_job() {
-        "_warning."
-    } else {
-        ".warning-"
-    };
-    format!("{}{separator}", app.name)
-}
-
-fn warning_name(app: &AppKey, object: &Value) -> String {
-    let name = warnings_of(app) + &object.view().uid().replace('-', "");
-    match app.is_job() {
-        // The warning is not about a Job that has changed its needs.
-        true => format!("{name}{:.8}", Job::of(object, 0).class),
-        false => name,
-    }
-}
-
-/// Why no site could run a Job that is placed by itself, at its last attempt.
-pub fn why_barred(catalog: &Catalog, app: &AppKey, job: &Value) -> Option<String> {
-    let key = records::object("events", &app.namespace, &warning_name(app, job));
-    Some(catalog.read(&key)?.0["message"].as_str()?.to_owned())
 }
 
 /// A Warning event about a plain object.

@@ -3,6 +3,7 @@
 use krake_consensus::Entry;
 use krake_kube_api::store::set_revision;
 use krake_model::application::WholeNamespace;
+use krake_model::keys::PART;
 use krake_model::plain::{JOB_PREFIX, KINDS, PlainKind, app_of};
 use krake_model::{AppKey, ApplicationSpec, GroupId, Viewed as _};
 use krake_node_catalog::catalog::Catalog;
@@ -10,6 +11,7 @@ use krake_node_catalog::custom;
 use krake_node_catalog::kinds::access::{ROLE_BINDINGS, ROLES};
 use krake_node_catalog::kinds::spec_of;
 use krake_node_catalog::records::{self, RecordError};
+use krake_plain::batch::array;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -132,4 +134,10 @@ pub(crate) fn has_any(catalog: &Catalog, namespace: &str) -> bool {
     example(catalog, namespace).is_some()
         || has_application(catalog, namespace)
         || job_application(catalog, namespace).is_some()
+}
+
+/// Whether a stored Job is a part of an array. Most Jobs need no parsing for that.
+pub(crate) fn is_part(entry: &Entry) -> bool {
+    let job = || serde_json::from_slice(&entry.value).unwrap_or_default();
+    memchr::memmem::find(&entry.value, PART.as_bytes()).is_some() && array::is_part(&job())
 }

@@ -39,7 +39,7 @@ fn job_refusal(catalog: &Catalog, quotas: &Quotas, write: &Write<'_>, key: &str)
     );
     entries.retain(|(key, entry)| {
         (jobs::kind_of(key) == Some(JobKind::Job) || jobs::placed(key, entry).is_some())
-            && !jobs::is_part(entry)
+            && !stored::is_part(entry)
     });
     let others = entries.iter().filter(|(other, _)| other != key);
     let bytes = own + others.map(|(_, entry)| entry.value.len()).sum::<usize>();

@@ -61,7 +61,7 @@ pub fn parts(catalog: &Catalog, namespace: &str, name: &str) -> Vec<Stored> {
     let prefix = records::object_key(jobs::PLURAL, namespace, &format!("{name}-"));
     let mut all = catalog.list(catalog.group_of(&app_of(namespace)), &prefix);
     all.retain(|(key, entry)| {
-        array::array_of(&jobs::label_of(key)) == Some(name) && jobs::is_part(entry)
+        array::array_of(&jobs::label_of(key)) == Some(name) && stored::is_part(entry)
     });
     all.sort_by_key(|(_, entry)| entry.created);
     all

@@ -36,9 +36,9 @@ use serde_json::Value;
 use super::arrays::Arrays;
 use super::composer::write_application;
 use super::jobs;
-use crate::reflect::why_barred;
 use crate::store::CatalogStore;
 use crate::stored;
+use crate::warnings::why_barred;
 
 /// For how long a hook that waits for the quota holds back other Jobs. Helm waits as long by default.
 const HOOK_FIRST_MS: u64 = 300_000;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use krake_consensus::Entry;
 use krake_model::AppKey;
 use krake_model::jobs::JobKind;
-use krake_model::keys::{PART, PLACED, SITE, SITES};
+use krake_model::keys::{PLACED, SITE, SITES};
 use krake_model::plain::app_of;
 use krake_model::{GroupId, Viewed as _};
 use krake_node_catalog::catalog::Catalog;
@@ -64,12 +64,6 @@ pub fn placed(key: &str, entry: &Entry) -> Option<Placed> {
 /// Whether it is a Job that is no part of its namespace's Application.
 pub fn is_apart(key: &str, entry: &Entry) -> bool {
     placed(key, entry).is_some_and(|placed| placed.is_apart())
-}
-
-/// Whether a stored Job is a part of an array.
-pub fn is_part(entry: &Entry) -> bool {
-    let job = || serde_json::from_slice(&entry.value).unwrap_or_default();
-    note(entry, PART).is_some() && array::is_part(&job())
 }
 
 /// The site that runs a Job, or has run it.

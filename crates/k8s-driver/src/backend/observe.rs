@@ -513,7 +513,7 @@ impl Inner {
             continues: continues || known.rewirings > 0 || self.has_new_answer(ledger),
             objects: BTreeMap::new(),
             jobs: self.jobs.timed(&self.cache, ledger),
-            widths: self.jobs.widths(&self.cache, ledger),
+            widths: self.jobs.widths(&self.cache, known),
             runs: self.jobs.open_runs(ledger.uid),
         }
     }

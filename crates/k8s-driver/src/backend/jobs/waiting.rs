@@ -175,13 +175,26 @@ pub(crate) async fn obey(
 
 impl Jobs {
     /// The pods of an application's Jobs that have not ended, and of the runs of its CronJobs.
-    pub(crate) fn widths(&self, cache: &Cache, ledger: &Ledger) -> BTreeMap<String, Width> {
+    pub(in crate::backend) fn widths(
+        &self,
+        cache: &Cache,
+        known: &Known,
+    ) -> BTreeMap<String, Width> {
+        let ledger = &known.ledger;
         let once = ledger
             .objects
             .iter()
             .filter(|one| runs_once(&one.api_version, &one.kind));
         let once = once.filter_map(|object| {
-            let live = cache.get(ledger.uid, object, &ledger.namespace)?;
+            let Some(live) = cache.get(ledger.uid, object, &ledger.namespace) else {
+                // After a restart, a Job counts with all its pods until the watch has listed it.
+                let (now, useful) = (u64::from(u32::MAX), u64::MAX);
+                let is_unknown = known.begun_at.is_none()
+                    && !ledger.has_finished(object)
+                    && !ledger.has_failed(object)
+                    && cache.is_listing(&object.api_version, &object.kind);
+                return is_unknown.then(|| (object.title(), Width { now, useful }));
+            };
             let job = object.job(&live).filter(|job| job.end().is_none())?;
             let now = if is_waiting(&live) { 0 } else { job.width() };
             // Without `completions`, a Job gets no further pod after its first success.

@@ -260,3 +260,25 @@ fn an_array_resumes_at_the_sites_that_are_free_then() {
         "dresden"
     );
 }
+
+#[test]
+fn a_whole_array_is_split_when_its_parallelism_outgrows_its_site() {
+    let net = &small_sites();
+    let runs = Runs::record(net);
+    let mut array = of(30, 1, Duration::from_secs(2));
+    for (parallelism, sites) in [(1, 1), (2, 1), (6, 3)] {
+        array["spec"]["parallelism"] = parallelism.into();
+        succeeded(&node(net).apply(&array));
+        until(&format!("{parallelism} pods have run at once"), || {
+            most_at_once(&runs.all()) == parallelism && status(net)["succeeded"].as_u64() > Some(0)
+        });
+        assert_eq!(
+            runs.all().iter().map(|run| &run.site).unique().count(),
+            sites
+        );
+    }
+    until_condition(net, "Complete");
+    let done = runs.until(30, SOON, |run| run.has_succeeded);
+    assert!(done.iter().map(|run| run.index).all_unique(), "{done:?}");
+    assert!(status(net)["failed"].is_null());
+}

@@ -50,6 +50,9 @@ struct Tally {
     millis: Option<u64>,
     /// Before this time, it gets no new part.
     rests: Option<Timestamp>,
+    /// Whether it is still whole, and its site stops it so that it can be split.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    stops: bool,
 }
 
 impl Tally {
@@ -76,10 +79,41 @@ pub fn is_array(job: &Value) -> bool {
     job["kind"] == "Job" && job["spec"]["completionMode"] == "Indexed" && !is_part(job)
 }
 
+/// Whether a whole array is being stopped for a split.
+pub fn is_stopping(job: &Value) -> bool {
+    Tally::of(job).stops
+}
+
+/// The same array while it is being stopped for a split, or while it is not.
+pub fn stopping(job: &Value, stops: bool) -> Value {
+    let (mut new, tally) = (
+        job.clone(),
+        Tally {
+            stops,
+            ..Tally::default()
+        },
+    );
+    annotate(
+        &mut new,
+        ARRAY,
+        serde_json::to_string(&tally).ok().filter(|_| stops),
+    );
+    new
+}
+
+/// Whether an array ends sooner with `wanted` pods than with those that it `has`, even if these have
+/// to start again.
+pub fn gains(job: &Value, has: u64, wanted: u64) -> bool {
+    let left = JobView::job(job)
+        .and_then(JobView::completions_left)
+        .unwrap_or(0);
+    left.div_ceil(wanted.max(1)) < left.div_ceil(has.max(1))
+}
+
 /// Whether a Job was suspended, and has no pod any more.
 pub fn is_stopped(job: &Value) -> bool {
     let has = |field: &str| job["status"][field].as_u64() > Some(0);
-    job["spec"]["suspend"] == true
+    (job["spec"]["suspend"] == true || is_stopping(job))
         && job.view().holds("Suspended")
         && !has("active")
         && !has("terminating")
@@ -101,7 +135,7 @@ pub fn why_whole(job: &Value, services: &[Value], could_fit: bool) -> Option<&'s
         "Kueue or another controller manages it"
     } else if !part::has_short_name(job) {
         "its name is too long for the names of parts"
-    } else if Placed::of(job) == Some(Placed::Alone) && job.view().has(ARRAY) {
+    } else if Placed::of(job) == Some(Placed::Alone) && job.view().has(ARRAY) && !is_stopping(job) {
         "no site has taken a part of it"
     } else if is_at_once && wanted.is_none() {
         "its pods all run at once, so they may need each other; `krake.dev/split: \"true\"` says that they do not"

@@ -13,7 +13,7 @@ use krake_workload::shipped::manifest_of;
 use krake_workload::{list, title};
 use serde_json::{Value, json};
 
-use super::uses;
+use super::{array, uses};
 use crate::bundle;
 
 /// The fields of a policy that are about several sites or about volumes.
@@ -195,7 +195,11 @@ pub fn application(
                 "labels": {JOB_LABEL: "true"}, "creationTimestamp": metadata["creationTimestamp"]}})
     });
     let mut spec = inherited.spec(job, old);
-    let manifests = Vec::from_iter(shared.of(job).cloned().chain([unrefused(job)]));
+    let mut own = unrefused(job);
+    if array::is_stopping(job) {
+        own["spec"]["suspend"] = true.into();
+    }
+    let manifests = Vec::from_iter(shared.of(job).cloned().chain([own]));
     spec["source"] = json!({"namespace": {}, "manifests": manifests});
     if spec != new["spec"] {
         new["spec"] = spec;

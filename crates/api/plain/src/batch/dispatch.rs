@@ -69,6 +69,8 @@ pub enum Role {
     Single,
     /// It is an Indexed Job that runs at one site.
     Whole,
+    /// It is one that its site stops, so that it can be split.
+    Stopping,
     /// Its parts run in its place, so it gets no Application.
     Split,
     /// It is such a part.
@@ -104,6 +106,7 @@ impl Job {
             role: match Placed::of(job) {
                 Some(Placed::Split) => Role::Split,
                 _ if array::is_part(job) => Role::Part,
+                _ if array::is_stopping(job) => Role::Stopping,
                 _ if array::is_array(job) => Role::Whole,
                 _ => Role::Single,
             },

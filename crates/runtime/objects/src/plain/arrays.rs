@@ -144,17 +144,16 @@ impl Arrays<'_> {
                 && !child.is_barred
                 && jobs::is_unassigned(&self.federation.catalog, &app_of_job(self.namespace, name))
         };
-        let is_whole = |name: &&str| jobs[name].role == Role::Whole;
-        let waiting = plan
-            .kept
-            .iter()
-            .copied()
-            .filter(is_whole)
-            .filter(|name| is_turned_down(name) || jobs[name].progress == Progress::Suspended);
+        let is_whole = |name: &&str| matches!(jobs[name].role, Role::Whole | Role::Stopping);
+        let waiting = plan.kept.iter().copied().filter(is_whole).filter(|name| {
+            is_turned_down(name)
+                || jobs[name].progress == Progress::Suspended
+                || jobs[name].role == Role::Stopping
+        });
         let new = plan.created.iter().copied().filter(is_whole);
         let mut results = Vec::new();
         for name in Vec::from_iter(waiting.chain(new)) {
-            let split = self.split(name, children.contains_key(name)).await;
+            let split = self.split(name, children.get(name).copied()).await;
             if !matches!(split, Ok(false)) {
                 plan.created.retain(|other| *other != name);
                 plan.kept.retain(|other| *other != name);
@@ -171,30 +170,70 @@ impl Arrays<'_> {
         results.into_iter().collect()
     }
 
-    /// Splits an array that has no site, unless the best one has the capacity for all its pods.
-    /// `has_to_wait`: its owner has found no such site, or its user has suspended it. Returns whether it
-    /// is split now.
-    async fn split(&self, name: &str, has_to_wait: bool) -> anyhow::Result<bool> {
-        let could_split = |(_, job): &(Stored, Value)| {
-            array::why_whole(job, &[], false).is_none()
-                && (job["spec"]["suspend"] != true || array::is_stopped(job))
+    /// Splits an array that has no pods, unless it is new and the best site has the capacity for all of them.
+    /// `child` is its Application. Returns whether the array has changed.
+    async fn split(&self, name: &str, child: Option<&Child>) -> anyhow::Result<bool> {
+        let (has_to_wait, has_site) = (child.is_some(), child.is_some_and(|it| it.is_placed));
+        let is_at_rest = |(_, job): &(Stored, Value)| {
+            let stops = job["spec"]["suspend"] == true || array::is_stopping(job);
+            !stops || !has_site || array::is_stopped(job)
         };
-        let Some((stored, job)) = self.stored(name)?.filter(could_split) else {
+        let Some((stored, job)) = self.stored(name)?.filter(is_at_rest) else {
             return Ok(false);
         };
-        let Some(Prospect { best, allowed, .. }) = self.prospect(&job) else {
-            return Ok(false);
+        let could_split = array::why_whole(&job, &[], false).is_none();
+        let splits = could_split
+            && self
+                .prospect(&job)
+                .is_some_and(|Prospect { best, allowed, .. }| {
+                    // Only parts can leave out the bad hours.
+                    let is_whole = !has_to_wait
+                        && JobSettings::of(&job).timing().is_none()
+                        && best.is_some_and(|best| choosing::free_at(&best).take(&job));
+                    !is_whole && self.why_whole_at(&job, &allowed).is_none()
+                });
+        let new = match splits {
+            true => array::split(&job),
+            false if array::is_stopping(&job) => array::stopping(&job, false),
+            false => return Ok(false),
         };
-        // Only parts can leave out the bad hours.
-        let is_whole = !has_to_wait
-            && JobSettings::of(&job).timing().is_none()
-            && best.is_some_and(|best| choosing::free_at(&best).take(&job));
-        if is_whole || self.why_whole_at(&job, &allowed).is_some() {
-            return Ok(false);
-        }
-        self.propose(vec![replace(&stored, &array::split(&job))])
-            .await?;
+        self.propose(vec![replace(&stored, &new)]).await?;
         Ok(true)
+    }
+
+    /// Stops a whole array for a split if its site lacks the capacity for its further pods. Its
+    /// Application is `now`, and would get `wanted` pods. Returns whether it stops.
+    pub(super) async fn outgrow(
+        &self,
+        name: &str,
+        now: &Child,
+        wanted: u64,
+    ) -> anyhow::Result<bool> {
+        let grows = |(_, job): &(Stored, Value)| {
+            array::is_array(job)
+                && job["status"]["active"].as_u64() > Some(0)
+                && array::gains(job, now.width, wanted)
+        };
+        let Some((stored, job)) = self.stored(name)?.filter(grows) else {
+            return Ok(false);
+        };
+        let (further, allowed) = (
+            narrowed(&job, wanted - now.width),
+            self.prospect(&job).map(|it| it.allowed).unwrap_or_default(),
+        );
+        let (own, others): (Vec<_>, Vec<_>) = allowed
+            .iter()
+            .partition(|site| Some(&site.target.site) == now.site.as_ref());
+        let stops = !others.is_empty()
+            && !own
+                .iter()
+                .any(|site| choosing::free_at(site).take(&further))
+            && self.why_whole_at(&job, &allowed).is_none();
+        if stops {
+            self.propose(vec![replace(&stored, &array::stopping(&job, true))])
+                .await?;
+        }
+        Ok(stops)
     }
 
     fn stored(&self, name: &str) -> Result<Option<(Stored, Value)>, RecordError> {

@@ -311,7 +311,7 @@ impl Dispatcher {
         let updates = join_all(
             changed
                 .iter()
-                .map(|name| self.update(namespace, name, common)),
+                .map(|name| self.update(&arrays, name, common)),
         );
         let creations = self.create(namespace, &plan.created, (&with_pods, common.1));
         let (deleted, (updated, created)) = tokio::join!(deletions, async {
@@ -440,10 +440,11 @@ impl Dispatcher {
 
     async fn update(
         &self,
-        namespace: &str,
+        arrays: &Arrays<'_>,
         name: &str,
         common: (&Inheritance, &Shared),
     ) -> anyhow::Result<()> {
+        let namespace = arrays.namespace;
         let old = stored::application_named(self.catalog(), &app_of_job(namespace, name));
         let (job, old) = self
             .job(namespace, name)
@@ -461,7 +462,11 @@ impl Dispatcher {
             })),
             false => of(&job),
         };
-        if new != old && job.view().uid() == before.job {
+        let wanted = Child::of(&new).width;
+        if new != old
+            && job.view().uid() == before.job
+            && !(wanted > before.width && arrays.outgrow(name, &before, wanted).await?)
+        {
             write_application(&self.store, new, Some(&old), None).await?;
         }
         Ok(())

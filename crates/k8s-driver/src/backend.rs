@@ -181,6 +181,8 @@ struct Known {
     ended_hook: Option<Arc<Value>>,
     /// Set once this process has applied the application as plain objects.
     plain: Option<plain::Plain>,
+    /// The Jobs that wait for their turn, and are not applied meanwhile.
+    turns: jobs::withheld::Withheld,
 }
 
 impl Known {
@@ -204,6 +206,7 @@ impl Known {
 
             ended_hook: None,
             plain: None,
+            turns: BTreeMap::new(),
         }
     }
 }

@@ -300,11 +300,8 @@ fn jobs_that_stay_with_their_namespace_obey_the_limit_but_a_rollout_does_not() {
     };
     steer(&net, "dresden", "limit", 90.0);
     apply_web(&net, 1, &[]);
-    // Jobs that reach a site within one second have no certain order.
-    for count in [2, 3] {
-        submit(&net, "a", count, LONG);
-        only_run(&["a-0", "a-1"]);
-    }
+    submit(&net, "a", 3, LONG);
+    only_run(&["a-0", "a-1"]);
     until_held(&net, "a-2");
     let status = &node(&net)
         .get(&["-n", "lab", "applications", "objects"])

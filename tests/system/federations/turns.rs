@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use krake_tests::apps::{app, ctl, ctl_with, node, says, until};
-use krake_tests::jobs::{Runs, job, most_at_once, tied, widened};
+use krake_tests::jobs::{Runs, job, most_at_once, pod, tied, widened};
 use krake_tests::{Testnet, succeeded, wait_for};
 use serde_json::{Value, json};
 
@@ -93,4 +93,40 @@ fn a_job_that_the_queue_of_its_site_has_admitted_runs() {
     });
     let shown = succeeded(&ctl(net, "describe app train"));
     assert!(!shown.contains("suspended"), "{shown}");
+}
+
+#[test]
+fn all_kinds_of_work_in_a_later_revision_wait_for_their_turn() {
+    let net = &Testnet::small(&["--sites=1", "--set=capacity.cpu=\"8\""]);
+    let (site, runs) = (node(net), Runs::record(net));
+    let (brief, long) = (Duration::from_secs(1), Duration::from_secs(3600));
+    let mut all = vec![pod("default", "first", 4000, brief)];
+    succeeded(&site.apply(&application("batch", &all)));
+    runs.until(1, SOON, |run| run.has_succeeded);
+    succeeded(&site.apply(&widened(job("lab", "filler", 4000, long), 2)));
+    runs.until(2, SOON, |run| run.name == "filler");
+
+    let mut queued = job("default", "queued", 4000, brief);
+    queued["metadata"]["labels"]["kueue.x-k8s.io/queue-name"] = "lab".into();
+    // The first Pod changes, and so runs again.
+    all[0]["spec"]["containers"][0]["args"] = json!(["again"]);
+    all.extend([queued, pod("default", "second", 4000, brief)]);
+    succeeded(&site.apply(&application("batch", &all)));
+    for is_restarted in [false, true] {
+        if is_restarted {
+            net.run(&["chaos", "kill", &site.name, "--node-only"]);
+            net.run(&["chaos", "restart", &site.name]);
+        }
+        until(net, "batch", "shows that its three Jobs wait", |app| {
+            let jobs = app["status"]["jobs"].as_array().into_iter().flatten();
+            jobs.filter(|job| job["held"] == true).count() == 3
+        });
+    }
+    assert_eq!(runs.all().len(), 3);
+    site.delete(&["jobs", "filler", "-n", "lab"]);
+    runs.until(4, SOON, |run| run.has_succeeded);
+    until(net, "batch", "has no Job left", |app| {
+        app["status"]["phase"] == "Running" && app["status"]["jobs"].is_null()
+    });
+    assert_eq!((runs.all().len(), most_at_once(&runs.all())), (6, 2));
 }

@@ -1,6 +1,7 @@
 //! All work that ends passes the quota and the queue, whatever its kind and its ties.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
 
+use krake_workload::jobs::QUEUE_NAME;
 use std::collections::BTreeSet;
 
 use itertools::Itertools as _;
@@ -302,19 +303,30 @@ fn work_in_a_sealed_namespace_waits_for_its_turn() {
 
 #[test]
 fn the_runs_of_a_cron_job_overlap_only_within_their_quota() {
+    overlap_within_the_quota(&json!({}), ("suspend", true.into()));
+}
+
+#[test]
+fn the_label_of_kueue_does_not_let_more_runs_overlap() {
+    overlap_within_the_quota(&json!({QUEUE_NAME: "lab"}), ("parallelism", 0.into()));
+}
+
+/// The runs have these labels, and `field` has the value `held` in those that wait.
+fn overlap_within_the_quota(labels: &Value, (field, held): (&str, Value)) {
     let net = &Testnet::small(&["--sites=1"]);
     let runs = Runs::record(net);
     apply(net, &quota("8"));
     apply(
         net,
         &json!({"apiVersion": "batch/v1", "kind": "CronJob", "metadata": {"name": "backup"},
-        "spec": {"schedule": "@every 3s", "jobTemplate": {"spec": job("default", "backup", 4000, LONG)["spec"]}}}),
+        "spec": {"schedule": "@every 3s", "jobTemplate": {"metadata": {"labels": labels},
+            "spec": job("default", "backup", 4000, LONG)["spec"]}}}),
     );
     let settled = |count: usize| {
         wait_for(&format!("two of {count} runs have pods"), SOON, || {
             let all = node(net).cluster_get(&["jobs", "-n", "krake-default"])?;
             let all = list(&all, "items");
-            let open = all.iter().filter(|run| run["spec"]["suspend"] != true);
+            let open = all.iter().filter(|run| run["spec"][field] != held);
             let open = open
                 .map(|run| run["metadata"]["name"].as_str().unwrap().to_owned())
                 .collect_vec();

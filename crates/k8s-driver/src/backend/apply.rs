@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::fingerprint::Fingerprint;
+use super::jobs::withheld::waits;
 use super::objects::{DEFINITION, reference};
 use super::ownership::taken;
 use super::sharing::may_share;
@@ -31,7 +32,18 @@ impl Inner {
             .lock()
             .get(&workload.uid)
             .map(|known| known.rewirings);
-        let chart = self.without_namesakes(workload);
+        let mut chart = self.without_namesakes(workload);
+        let (named, mut turns) = (
+            chart.plain.len(),
+            self.withhold(workload, &mut chart).await?,
+        );
+        let due = Vec::from_iter(
+            chart
+                .plain
+                .iter()
+                .copied()
+                .filter(|one| !waits(&turns, one)),
+        );
         let begun = self.begin(workload, &chart).await.inspect_err(|error| {
             if error.code.is_temporary() {
                 // The namespace may have been removed in the meantime.
@@ -40,7 +52,7 @@ impl Inner {
             }
         })?;
         // A name may have changed hands before the application was known here.
-        if self.without_namesakes(workload).plain.len() != chart.plain.len() {
+        if self.without_namesakes(workload).plain.len() != named {
             self.rewire(workload.uid);
         }
         let (mut ledger, applied) = (begun.ledger.clone(), Applied::default());
@@ -66,8 +78,7 @@ impl Inner {
                     return Ok(false);
                 }
                 self.try_version(workload, &chart, &begun, true).await?;
-                self.apply_all(workload, &chart.plain, &ledger, &applied)
-                    .await?;
+                self.apply_all(workload, &due, &ledger, &applied).await?;
                 Ok(true)
             };
             let (is_applied, noted) = tokio::join!(steps, note);
@@ -83,7 +94,9 @@ impl Inner {
             entry.applying = false;
             let done = rewirings.filter(|_| result.is_ok()).unwrap_or(0);
             entry.rewirings = entry.rewirings.saturating_sub(done);
-            let (applied, mut manifests) = (applied.into_inner(), digests(&chart.plain));
+            let (applied, mut manifests) = (applied.into_inner(), digests(&due));
+            turns.retain(|object, _| !applied.contains_key(object));
+            entry.take_turns(turns);
             match &result {
                 Ok(true) => {
                     self.names.lock().note(&ledger);

@@ -5,6 +5,7 @@ use krake_model::keys::ORIGIN_ANNOTATION;
 use krake_workload::{digest, ignored};
 use serde_json::{Map, Value};
 
+use crate::leases::is_waiting;
 use crate::openshift;
 
 /// Distinguishes versions of an object.
@@ -16,6 +17,8 @@ pub(super) struct Fingerprint {
     /// A digest of the content, for objects that have no generation.
     content: Option<String>,
     version: u64,
+    /// Whether it is a Job that the site has suspended.
+    pub(super) waits: bool,
 }
 
 impl Fingerprint {
@@ -60,6 +63,7 @@ pub(super) fn fingerprint(object: &Value) -> Fingerprint {
     Fingerprint {
         uid: object.view().uid().to_owned(),
         generation,
+        waits: is_waiting(object),
         content: generation.map_or_else(|| content(enforced), |_| None),
         version: object
             .view()

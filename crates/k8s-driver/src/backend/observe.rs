@@ -399,6 +399,7 @@ impl Inner {
         if known.ledger.app.is_plain() {
             self.observe_plain(known, &mut observed);
         }
+        known.show_withheld(&self.cache, &mut observed);
         let warnings = [
             self.lacking(&known.ledger),
             self.jobs.failing_runs(&known.ledger),
@@ -435,7 +436,8 @@ impl Inner {
             replicas.extend(found.as_deref().and_then(|it| replicas_of(object, it)));
             let release = ledger.release.as_ref();
             let is_hook = release.is_some_and(|release| release.hooks.contains(object));
-            let is_withheld = self.why_withheld(ledger.uid, object).is_some();
+            let is_withheld =
+                self.why_withheld(ledger.uid, object).is_some() || known.withholds(object);
             if is_hook || is_withheld || !known.counts(object, found.is_some()) {
                 continue;
             }

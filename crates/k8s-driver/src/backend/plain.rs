@@ -22,7 +22,8 @@ use serde_json::{Value, json};
 use super::apply::Begun;
 use super::fingerprint::Fingerprint;
 use super::jobs::waiting::order_of;
-use super::jobs::withheld::Withheld;
+
+use super::jobs::withheld::waits;
 use super::mirrors::is_service;
 use super::objects::reference;
 use super::ownership::taken;
@@ -120,8 +121,6 @@ pub(super) struct Plain {
     pub(super) setbacks: BTreeMap<ObjectRef, Setback>,
     /// Dropped objects that still exist.
     pub(super) going: BTreeSet<ObjectRef>,
-    /// The Jobs that wait for their turn, and are not applied meanwhile.
-    pub(super) withheld: Withheld,
     /// When another apply may get further.
     pub(super) due: Option<Instant>,
 }
@@ -149,7 +148,7 @@ impl Inner {
     pub(super) async fn apply_plain(&self, workload: &Workload) -> Result<(), BackendError> {
         let before = self.known.lock().get(&workload.uid).cloned();
         let (mut chart, mut outcomes) = (Chart::default(), BTreeMap::new());
-        let (mut usable, mut withheld) = (Usable::new(), Withheld::new());
+        let mut usable = Usable::new();
         for manifest in &workload.components {
             let object = reference(manifest)?;
             let is_listed = |known: &Known| known.ledger.objects.iter().any(|one| one.is(&object));
@@ -165,23 +164,10 @@ impl Inner {
                 let last = setback_of(before.as_ref(), &object);
                 outcomes.insert(object, Err(Setback::new(error, manifest, last)));
             } else {
-                let turn = self
-                    .turn_of(workload, (&object, manifest), before.as_ref())
-                    .await?;
-                // The ledger lists a Pod only from its start on.
-                if turn.as_ref().is_none_or(|turn| turn.has_come)
-                    || before.as_ref().is_some_and(is_listed)
-                {
-                    chart.plain.push(manifest);
-                }
-                withheld.extend(turn.map(|turn| (object, turn)));
+                chart.plain.push(manifest);
             }
         }
-        let waits = |one: &&Value| {
-            ObjectRef::of(one)
-                .and_then(|object| withheld.get(&object))
-                .is_some_and(|turn| !turn.has_come)
-        };
+        let mut turns = self.withhold(workload, &mut chart).await?;
         let result = async {
             let begun = self.begin(workload, &chart).await?;
             let ledger = &begun.ledger;
@@ -197,7 +183,7 @@ impl Inner {
             for wave in waves(&chart.plain) {
                 let calls: Vec<BoxFuture<'_, _>> = wave
                     .into_iter()
-                    .filter(|one| !waits(one))
+                    .filter(|one| !waits(&turns, one))
                     .map(|one| self.settle(workload, one, &ledger, before.as_ref()).boxed())
                     .collect();
                 let results: Vec<_> = stream::iter(calls).buffered(AT_ONCE).collect().await;
@@ -223,8 +209,9 @@ impl Inner {
         self.names.lock().note(&entry.ledger);
         let rewired = before.map_or(0, |before| before.rewirings);
         entry.rewirings = entry.rewirings.saturating_sub(rewired);
-        withheld.retain(|object, _| !matches!(outcomes.get(object), Some(Ok(_))));
-        self.take_outcomes(entry, workload, outcomes, (going, withheld));
+        turns.retain(|object, _| !matches!(outcomes.get(object), Some(Ok(_))));
+        entry.take_turns(turns);
+        self.take_outcomes(entry, workload, outcomes, going);
         entry
             .plain
             .as_ref()
@@ -237,7 +224,7 @@ impl Inner {
         entry: &mut Known,
         workload: &Workload,
         mut outcomes: BTreeMap<ObjectRef, Outcome>,
-        (going, withheld): (BTreeSet<ObjectRef>, Withheld),
+        going: BTreeSet<ObjectRef>,
     ) {
         let mut setbacks = BTreeMap::new();
         entry.applied.clear();
@@ -279,7 +266,6 @@ impl Inner {
         entry.plain = Some(Plain {
             setbacks,
             going,
-            withheld,
             due,
         });
         self.look_back(entry);
@@ -348,7 +334,7 @@ impl Inner {
                 && !sidecar::is_outdated(manifest, workload.pause_token.as_deref(), found)
         });
         let last = setback_of(before, object);
-        let waits = last.filter(|last| last.digest == *digest && Instant::now() < last.due);
+        let pausing = last.filter(|last| last.digest == *digest && Instant::now() < last.due);
         // Each copy of an exclusive application gives its pods another number.
         let outcome = if let Some(why) = self.why_withheld(ledger.uid, object) {
             let error = BackendError::new(Code::Forbidden, why);
@@ -358,7 +344,7 @@ impl Inner {
             })
         } else if has_ended || is_current && !ledger.exclusive {
             Ok(applied.cloned())
-        } else if let Some(last) = waits {
+        } else if let Some(last) = pausing {
             Err(last.clone())
         } else {
             let own = |object| origin(object).map(|(uid, _)| uid);

@@ -153,7 +153,7 @@ impl Inner {
             report.refusal = Some(why.to_owned());
             observed.message.get_or_insert_with(|| why.to_owned());
         }
-        known.show_withheld(observed);
+
         let failed = ledger.failed.iter().map(|(_, digest)| digest.clone());
         observed.completed.extend(failed);
         observed.continues |= plain.due.is_some_and(|due| due <= Instant::now())

@@ -57,6 +57,10 @@ pub(crate) fn step(view: &View, key: &Key, cron: &Arc<Value>, clock: &Clock) -> 
     if let Some(due) = due.filter(|_| may_start) {
         let mut run = spec["jobTemplate"].clone();
         (run["apiVersion"], run["kind"]) = ("batch/v1".into(), "Job".into());
+        if run["spec"]["parallelism"].is_null() {
+            run["spec"]["parallelism"] = 1.into();
+            run["spec"]["completions"] = number(&run, "/spec/completions").unwrap_or(1).into();
+        }
         let metadata = &mut run["metadata"];
         metadata["name"] = format!("{}-{}", name(cron), due.as_millis() / 1000).into();
         (metadata["namespace"], metadata["ownerReferences"]) =

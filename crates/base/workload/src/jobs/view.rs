@@ -20,6 +20,7 @@ use super::templates;
 use crate::annotations::{Read, flag, number, time};
 use crate::hooks::HOOK;
 use crate::pods::Pods;
+use crate::shipped::is_shipped;
 use crate::{Unreadable, list};
 
 /// A RayJob whose cluster outlasts its end by more than this counts until it is deleted.
@@ -245,6 +246,22 @@ impl<'a> JobView<'a> {
         Self::of(object).filter(|job| job.kind != JobKind::CronJob)
     }
 
+    /// Reads a manifest that passes the queue of its site: a Job, or a Pod of an Application that
+    /// does not always restart.
+    pub fn in_queue(manifest: &'a Value) -> Option<Self> {
+        let has_end = matches!(
+            manifest["spec"]["restartPolicy"].as_str(),
+            Some("Never" | "OnFailure")
+        );
+        let pod = Self {
+            kind: JobKind::Pod,
+            object: manifest,
+            is_live: false,
+        };
+        Self::job(manifest)
+            .or((has_end && pod.kind.is(manifest) && !is_shipped(manifest)).then_some(pod))
+    }
+
     /// Reads an object of a site's cluster. The items of a list do not name their kind.
     pub const fn live(kind: JobKind, object: &'a Value) -> Self {
         Self {
@@ -289,11 +306,13 @@ impl<'a> JobView<'a> {
         let marks = Some(&run["metadata"]).filter(|_| self.is_live);
         let marks = marks.unwrap_or(&Value::Null);
         let suspend = row(self.kind).suspend.and_then(|at| run.pointer(at));
+        let waits = marks["labels"][WAITING] == "true";
         if suspend.is_none_or(|it| *it != true) {
-            None
+            // That field belongs to Kueue, so the site holds such a run with a `parallelism` of 0.
+            (waits && self.is_queued()).then_some(Suspension::Site)
         } else if !marks["annotations"][STOPPED].is_null() {
             Some(Suspension::Lease)
-        } else if marks["labels"][WAITING] == "true" {
+        } else if waits {
             Some(Suspension::Site)
         } else if self.is_queued() {
             Some(Suspension::Kueue)
@@ -333,9 +352,11 @@ impl<'a> JobView<'a> {
         }
     }
 
-    /// Whether it is a Pod that fails where a Job would start over.
+    /// Whether it is a plain Pod that fails where a Job would start over.
     pub fn starts_once(self) -> bool {
-        self.kind == JobKind::Pod && self.object["spec"]["restartPolicy"] == "Never"
+        self.kind == JobKind::Pod
+            && self.object["spec"]["restartPolicy"] == "Never"
+            && self.object.view().has(PLACED)
     }
 
     /// Whether it is a Pod that a user attaches to.

@@ -30,7 +30,10 @@ impl Limits<'_> {
         );
         let held = held.unwrap_or_default();
         let all = manifests.iter().filter_map(|manifest| {
-            let (job, title) = (JobView::of(manifest)?, title(manifest));
+            let (job, title) = (
+                JobView::in_queue(manifest).or(JobView::of(manifest))?,
+                title(manifest),
+            );
             let hold = if held.contains(&title) {
                 Some(Hold::Turn)
             } else if job.suspension().is_some() {

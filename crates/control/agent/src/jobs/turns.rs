@@ -37,7 +37,7 @@ impl Turns {
         let in_turn = all.iter().filter(|job| takes_turns(job, all)).count();
         let is_whole = promise.is_some_and(|promise| promise.at_once.is_none());
         let granted = all.iter().filter_map(|job| {
-            let width = JobView::job(job)?.width();
+            let width = JobView::in_queue(job)?.width();
             let pods = match takes_turns(job, all) {
                 true if !is_whole && in_turn > 1 => 0,
                 true if !is_whole || !is_within_power(job) => width.min(1),
@@ -81,16 +81,22 @@ impl Turns {
     /// The Jobs that have precedence, and the others that the site may hold.
     fn by_precedence<'a>(&self, assignment: &'a Assignment) -> [Vec<(&'a Value, JobView<'a>)>; 2] {
         let (all, is_plain) = (&assignment.manifests, assignment.app.is_plain());
-        let is_hook = |one: &Value| JobView::job(one).is_some_and(|job| job.settings().is_hook());
+        let is_hook =
+            |one: &Value| JobView::in_queue(one).is_some_and(|job| job.settings().is_hook());
+        let keeps_running = |one: &Value| !comes_to_rest(one) && JobView::in_queue(one).is_none();
         // With workloads or hooks, each revision of an Application is a rollout.
-        let is_rollout = !is_plain && all.iter().any(|one| !comes_to_rest(one) || is_hook(one));
-        let jobs = all.iter().filter_map(|one| Some((one, JobView::job(one)?)));
+        let is_rollout = !is_plain && all.iter().any(|one| keeps_running(one) || is_hook(one));
+        let jobs = all
+            .iter()
+            .filter_map(|one| Some((one, JobView::in_queue(one)?)));
         // The driver runs the hooks of an Application one after the other.
-        let jobs = jobs.filter(|(one, job)| {
-            !job.is_suspended_by_user() && (is_plain || job.is_suspendable() && !is_hook(one))
-        });
+        let jobs =
+            jobs.filter(|(one, job)| !job.is_suspended_by_user() && (is_plain || !is_hook(one)));
         let (mut first, mut held): (Vec<_>, Vec<_>) = jobs.partition(|(one, job)| {
-            let is_batch = has_duration(one) || job.settings().timing().is_some();
+            let is_batch = has_duration(one)
+                || job.settings().timing().is_some()
+                || job.kind.is_custom()
+                || job.is_queued();
             let goes_first = is_hook(one)
                 || job.is_interactive()
                 || self.rollouts.has(one)
@@ -142,7 +148,7 @@ impl Turns {
     pub fn taking(&self, assignment: &Assignment, open: Vec<Value>) -> Vec<Value> {
         let (held, all) = (self.held(assignment), &assignment.manifests);
         let taking = open.into_iter().filter_map(|mut one| {
-            let Some(job) = JobView::of(&one) else {
+            let Some(job) = JobView::in_queue(&one).or(JobView::of(&one)) else {
                 return Some(one);
             };
             let width = self.widths.get(&title(&one)).copied().unwrap_or_default();
@@ -216,6 +222,25 @@ mod tests {
         assert!(!turns.held(&assignment).contains("Job/e"));
         turns.first_of_others = 1;
         assert!(turns.held(&assignment).contains("Job/e"));
+    }
+
+    #[test]
+    fn all_work_of_an_application_waits_but_the_jobs_and_pods_of_a_rollout() {
+        let one = |api: &str, kind: &str, name: &str, spec: Value| json!({"apiVersion": api, "kind": kind, "metadata": {"name": name}, "spec": spec});
+        let mut all = vec![
+            one("batch/v1", "Job", "queued", json!({})),
+            one("batch/v1", "Job", "a", json!({})),
+            one("v1", "Pod", "a", json!({"restartPolicy": "Never"})),
+            one("jobset.x-k8s.io/v1alpha2", "JobSet", "a", json!({})),
+        ];
+        all[0]["metadata"]["labels"][QUEUE_NAME] = "lab".into();
+        let held = |all: &[Value]| {
+            let assignment = run(&records(CopyRole::Active, all), None).assignment;
+            Vec::from_iter(Turns::default().held(&assignment))
+        };
+        assert_eq!(held(&all).len(), 4);
+        all.push(one("v1", "Pod", "server", json!({})));
+        assert_eq!(held(&all), [title(&all[0]), title(&all[3])]);
     }
 
     #[test]

@@ -55,7 +55,7 @@ impl Wish {
             name: name.to_owned(),
             way,
             has: 0,
-            wants: JobView::of(&job).map_or(0, JobView::width),
+            wants: JobView::in_queue(&job).map_or(0, JobView::width),
             takes_turns: false,
             is_intruding: false,
             rank: Rank {

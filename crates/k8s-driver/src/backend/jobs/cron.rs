@@ -19,7 +19,7 @@ use kube::api::ListParams;
 use serde_json::{Value, json};
 use tracing::debug;
 
-use super::waiting::runs_of;
+use super::waiting::{is_open, runs_of};
 use super::{Jobs, job_named, of_kind};
 use crate::backend::Known;
 use crate::cache::Cache;
@@ -103,14 +103,12 @@ fn open_runs(object: &ObjectRef, cron: &Value, jobs: &[Value]) -> Vec<(OpenRun, 
         .iter()
         .filter(|job| job.view().is_owned_by(cron) && !job.view().is_deleted());
     let open = own.filter_map(|job| {
-        let view = Some(JobView::live(JobKind::Job, job))
-            .filter(|it| it.end().is_none() && it.suspension().is_none())?;
+        let view = Some(JobView::live(JobKind::Job, job)).filter(|it| is_open(*it))?;
         let run = OpenRun {
             name: view.name().to_owned(),
             component: object.title(),
             created: job.view().created()?,
-            // The node cannot suspend a run that Kueue has started.
-            is_admitted: job.view().label(WAITING).is_some() || view.is_queued(),
+            is_admitted: job.view().label(WAITING).is_some(),
         };
         Some((run, view.width()))
     });

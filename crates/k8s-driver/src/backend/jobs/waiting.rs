@@ -7,7 +7,6 @@
 
 use std::collections::BTreeMap;
 use std::time::Duration;
-use std::time::Instant;
 
 use krake_driver::Width;
 use krake_driver::{BackendError, JobOrder, TimedJob, Workload};
@@ -77,6 +76,11 @@ pub(crate) fn health(ledger: &Ledger, usual: Health, job: &Value) -> Health {
             ..Health::done()
         },
     }
+}
+
+/// Whether a Job runs, or Kueue may start it at any time.
+pub(super) fn is_open(job: JobView<'_>) -> bool {
+    job.end().is_none() && matches!(job.suspension(), None | Some(Suspension::Kueue))
 }
 
 /// Reads a Job. `None` if others keep it from running, so that it neither waits nor runs.
@@ -195,7 +199,16 @@ impl Jobs {
                     && cache.is_listing(&object.api_version, &object.kind);
                 return is_unknown.then(|| (object.title(), Width { now, useful }));
             };
-            let job = object.job(&live).filter(|job| job.end().is_none())?;
+            let of_pod = || {
+                (!ledger.app.is_plain()
+                    && object.has_kind(JobKind::Pod)
+                    && live["spec"]["restartPolicy"] != "Always")
+                    .then(|| JobView::live(JobKind::Pod, &live))
+            };
+            let job = object
+                .job(&live)
+                .or_else(of_pod)
+                .filter(|job| job.end().is_none())?;
             let now = if is_waiting(&live) { 0 } else { job.width() };
             // Without `completions`, a Job gets no further pod after its first success.
             let rest = if live["status"]["succeeded"].as_u64() > Some(0) {
@@ -252,17 +265,16 @@ impl Inner {
     /// Lets the next apply create a Job that is withheld. Returns whether it is one.
     fn let_come(&self, app: AppUid, label: &str) -> bool {
         let (mut known, (kind, name)) = (self.known.lock(), JobKind::split(label));
-        let plain = known.get_mut(&app).and_then(|known| known.plain.as_mut());
-        let released = plain.and_then(|plain| {
-            plain
-                .withheld
-                .get_mut(&ObjectRef::of_job(kind, name))?
-                .has_come = true;
-            plain.due = Some(Instant::now());
-            // An error only means that there is no receiver.
-            Some(self.changes.send(app))
-        });
-        released.is_some()
+        let turn = known
+            .get_mut(&app)
+            .and_then(|known| known.turns.get_mut(&ObjectRef::of_job(kind, name)));
+        let Some(turn) = turn else {
+            return false;
+        };
+        turn.has_come = true;
+        // An error only means that there is no receiver.
+        let _ = self.changes.send(app);
+        true
     }
 
     pub(in crate::backend) async fn start_job(
@@ -284,11 +296,16 @@ impl Inner {
                 let label = json!({WAITING: is_run.then_some("false")});
                 let mut patch = match job.suspension() {
                     _ if job.end().is_some() || live.view().has(PREPARING) => return None,
+                    Some(Suspension::Kueue) | None if is_run => {
+                        json!({"metadata": {"labels": label}})
+                    }
+                    Some(Suspension::Site) if job.is_queued() => {
+                        json!({"metadata": {"labels": label}})
+                    }
                     Some(Suspension::Site) => {
                         json!({"metadata": {"labels": label, "annotations": {STARTED: started}},
                         "spec": {"suspend": false}})
                     }
-                    None if is_run => json!({"metadata": {"labels": label}}),
                     None if pods > Some(job.width()) => json!({}),
                     _ => return None,
                 };
@@ -318,10 +335,13 @@ impl Inner {
         let patch = |live: &Value| {
             let (job, mut patch) = (JobView::live(JobKind::Job, live), json!({"spec": {}}));
             suspend(&mut patch);
+            if job.is_queued() {
+                patch["spec"] = json!({"parallelism": 0});
+            }
             if let Some(plan) = pause {
                 patch["metadata"]["annotations"][STARTED] = json!(plan).to_string().into();
             }
-            (job.suspension().is_none() && job.end().is_none()).then_some(patch)
+            is_open(job).then_some(patch)
         };
         self.patch_job(app, (&place, name), patch).await
     }

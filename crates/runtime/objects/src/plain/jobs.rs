@@ -1,5 +1,6 @@
 //! The stored Jobs of a namespace. There may be thousands, so their notes are read without parsing.
 
+use krake_workload::jobs::JobView;
 use std::collections::BTreeSet;
 
 use krake_consensus::Entry;
@@ -7,7 +8,7 @@ use krake_model::AppKey;
 use krake_model::jobs::JobKind;
 use krake_model::keys::{PLACED, SITE, SITES};
 use krake_model::plain::app_of;
-use krake_model::{GroupId, Viewed as _};
+use krake_model::{GroupId, Timestamp, Viewed as _};
 use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::level::Feature;
 use krake_node_catalog::records;
@@ -81,6 +82,16 @@ pub fn sites(entry: &Entry) -> impl Iterator<Item = &str> {
 pub fn plain_job(catalog: &Catalog, namespace: &str, manifest: &Value) -> Option<Value> {
     let (job, _) = catalog.read(&records::object(PLURAL, namespace, manifest.view().name()))?;
     (origin(manifest)?.0 == job.view().uid()).then_some(job)
+}
+
+/// When the plain Job behind a manifest of this application was stored.
+pub fn submitted(catalog: &Catalog, app: &AppKey, manifest: &Value) -> Option<Timestamp> {
+    let job = JobView::job(manifest).filter(|_| app.is_plain())?;
+    let entry = catalog.get(
+        catalog.group_of(&app_of(&app.namespace)),
+        &key_of(&app.namespace, &job.label()),
+    )?;
+    Some(entry.created.timestamp())
 }
 
 /// The plain objects of all kinds that run once, in the order of their keys. An empty `namespace`

@@ -24,7 +24,7 @@ use krake_node_catalog::clock::now;
 use krake_node_catalog::level;
 use krake_node_catalog::level::Feature;
 use krake_node_catalog::records::CopyReport;
-use krake_node_objects::plain::jobs::plain_job;
+use krake_node_objects::plain::jobs::{plain_job, submitted};
 use krake_node_objects::quota::Quotas;
 use krake_owner::world::World as _;
 use krake_placement::decide::SiteState;
@@ -198,7 +198,16 @@ impl Jobs {
             false => self.plan_jobs((site(), has_queue), run, observed, is_allowed),
         };
         plan(&mut |job, manifest| {
-            due.push((job.clone(), manifest.clone()));
+            // A cluster gives whole seconds, and creates the Jobs of one version in any order.
+            let created = submitted(&self.context.federation.catalog, &assignment.app, manifest)
+                .unwrap_or(job.created);
+            due.push((
+                TimedJob {
+                    created,
+                    ..job.clone()
+                },
+                manifest.clone(),
+            ));
             false
         });
         let since = self.queues_runs_since();

@@ -119,7 +119,7 @@ fn pods_of(workload: &Workload) -> u64 {
     workload
         .components
         .iter()
-        .filter_map(JobView::job)
+        .filter_map(JobView::in_queue)
         .map(JobView::width)
         .sum()
 }
@@ -169,7 +169,7 @@ impl Capacity {
             || assignment
                 .manifests
                 .iter()
-                .any(|one| JobView::of(one).is_some());
+                .any(|one| JobView::in_queue(one).or(JobView::of(one)).is_some());
         if !has_jobs || !Feature::Batches.is_allowed(&self.context.federation.catalog) {
             return self.forget_copy(&key_of(assignment));
         }

@@ -17,7 +17,7 @@ fn array(site: &Site, is_part: bool, completed: &str, failed: &str) -> Workload 
     let mut job = crate::jobs::job("any", "array", 10, std::time::Duration::ZERO);
     job["metadata"] = json!({"name": "array", "annotations": {OBJECT: "a"}});
     if is_part {
-        job["metadata"]["labels"][PART] = "a".into();
+        job["metadata"]["annotations"][PART] = "0".into();
     }
     let mut job = crate::jobs::widened(job, 6);
     job["spec"]["completionMode"] = "Indexed".into();

@@ -6,10 +6,12 @@ use std::time::Duration;
 
 use http::Method;
 use itertools::Itertools as _;
+use krake_model::keys::PART;
 use krake_tests::apps::{ctl, node};
 use krake_tests::jobs::{Runs, array, job, most_at_once};
 use krake_tests::{Testnet, succeeded};
 use krake_workload::jobs::indexes::Indexes;
+use krake_workload::jobs::parts::is_part;
 use krake_workload::list;
 use serde_json::{Value, json};
 
@@ -167,7 +169,15 @@ fn an_array_obeys_its_quota_its_parallelism_and_its_suspension() {
     // The parts do not count as Jobs.
     job["metadata"]["name"] = "other".into();
     job["spec"]["suspend"] = true.into();
+    // A user cannot make a Job pass as a part.
+    job["metadata"]["annotations"][PART] = "0".into();
+    job["metadata"]["labels"][PART] = "a".into();
+    job["spec"]["template"]["metadata"]["labels"][PART] = "a".into();
     succeeded(&node(net).apply(&job));
+    until("both Jobs are listed", || {
+        items(node(net), "jobs").len() == 2
+    });
+    assert!(!is_part(&node(net).get(&["jobs", "other"]).unwrap()));
     succeeded(&node(net).request(
         Method::DELETE,
         "/apis/batch/v1/namespaces/default/jobs",

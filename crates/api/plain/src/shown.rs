@@ -3,7 +3,7 @@
 //! These values are not stored, so no leader sends them to a site, and no digest depends on them.
 
 use krake_model::Viewed as _;
-use krake_model::keys::{APP_LABEL, OBJECT, ORIGIN, SITE, SITE_LABEL};
+use krake_model::keys::{APP_LABEL, OBJECT, ORIGIN, PART, SITE, SITE_LABEL};
 use krake_workload::shipped::{has_ended, origin};
 use serde_json::{Value, json};
 
@@ -41,7 +41,7 @@ pub fn job(job: &mut Value, site: Option<&str>) {
         job["spec"]["selector"] = json!({"matchLabels": {JOB_UIDS[0]: job.view().uid()}});
         job["spec"]["template"]["metadata"]["labels"] = template.clone();
     }
-    for (key, value) in labels_at(&template, "").filter(|_| inherits) {
+    for (key, value) in labels_at(&template, "").filter(|(key, _)| inherits && *key != PART) {
         job["metadata"]["labels"][key] = value.clone();
     }
     if let Some(site) = site {

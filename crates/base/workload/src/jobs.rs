@@ -2,6 +2,7 @@
 
 mod ended;
 pub mod indexes;
+pub mod parts;
 pub mod peers;
 mod progress;
 mod schedule;

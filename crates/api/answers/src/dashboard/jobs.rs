@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use krake_model::Viewed as _;
 use krake_model::jobs::{JobKind, JobStatus};
-use krake_model::keys::{PART, PLACED, SITE};
+use krake_model::keys::{PLACED, SITE};
 use krake_model::plain::app_of_job;
+use krake_workload::jobs::parts::is_part;
 use krake_workload::jobs::{JobView, Progress};
 use serde::{Deserialize as _, Serialize};
 use serde_json::Value;
@@ -69,7 +70,7 @@ impl StoredJob {
     /// Reads a plain object. `None` if it does not run once, or is only a part of an array.
     pub fn of(job: &Value) -> Option<Self> {
         let own = job.view();
-        let view = JobView::job(job).filter(|_| own.label(PART).is_none())?;
+        let view = JobView::job(job).filter(|_| !is_part(job))?;
         let split = own.annotation(PLACED) == Some("split");
         let progress = Progress::of_plain(job);
         Some(Self {
@@ -229,7 +230,12 @@ mod tests {
             (&counted[0]["site"], &counted[0]["split"]),
             (&Value::Null, &json!(true))
         );
-        assert!(StoredJob::of(&array(&json!({"labels": {PART: "a"}}))).is_none());
+        assert!(
+            StoredJob::of(&array(
+                &json!({"annotations": {krake_model::keys::PART: "0"}})
+            ))
+            .is_none()
+        );
     }
 
     #[test]

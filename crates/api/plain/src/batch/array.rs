@@ -23,7 +23,9 @@ use krake_workload::shipped::has_ended;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-pub use self::part::{Part, array_of, is_part, uid_prefix};
+pub use krake_workload::jobs::parts::{array_of, is_part};
+
+pub use self::part::{Part, uid_prefix};
 use super::dispatch::WAITING_OF_CLASS;
 use super::{Placed, width};
 use crate::reflect::annotate;

@@ -1,11 +1,10 @@
 //! The indexes that a Job has finished, and whether its next site may skip them.
 
-use krake_model::Viewed as _;
-use krake_model::keys::PART;
 use serde_json::Value;
 
 use super::JobView;
 use super::indexes::Indexes;
+use super::parts::is_part;
 use super::peers::takes_turns;
 use crate::data::is_local;
 use crate::list;
@@ -55,11 +54,6 @@ impl Finished {
             status["failedIndexes"] = self.failed.to_string().into();
         }
     }
-}
-
-/// Whether this is a part of an array. It must never run the indexes of the other parts.
-pub fn is_part(job: &Value) -> bool {
-    job.view().label(PART).is_some()
 }
 
 /// Whether Kubernetes' own controller runs a Job, and starts it only when the node says so.

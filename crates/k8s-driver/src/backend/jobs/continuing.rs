@@ -9,7 +9,8 @@
 use krake_driver::{BackendError, Code, Workload};
 use krake_model::Viewed as _;
 use krake_model::keys::{ENDED_LABEL, PREPARING, WAITING};
-use krake_workload::jobs::skipping::{CANNOT_SKIP, Finished, is_part, is_steerable};
+use krake_workload::jobs::parts::is_part;
+use krake_workload::jobs::skipping::{CANNOT_SKIP, Finished, is_steerable};
 use krake_workload::jobs::{JobKind, JobView};
 use kube::api::{Api, DynamicObject, Patch};
 use serde_json::{Value, json};

@@ -149,9 +149,12 @@ pub(super) fn schema(catalog: &Catalog, write: &mut Write<'_>) -> Result<(), Api
         );
     }
     if write.is_job() {
+        let is_part = krake_workload::jobs::parts::is_part(write.object);
         // The Job that its client has read may have had another site.
         if let Some(Value::Object(labels)) = write.object.pointer_mut("/metadata/labels") {
             labels.remove(SITE);
+            // Lists leave out the Jobs with this label.
+            labels.retain(|key, _| is_part || key != PART);
         }
     }
     Ok(())

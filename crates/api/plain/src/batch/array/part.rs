@@ -29,16 +29,6 @@ const TAG_LETTERS: usize = 4;
 /// The letters with which the UID of a part begins like that of its array.
 const UID_LETTERS: usize = 24;
 
-/// Whether a stored Job is a part of an array.
-pub fn is_part(job: &Value) -> bool {
-    job.view().has(PART)
-}
-
-/// The name of the array, if this is the name of a part.
-pub fn array_of(part: &str) -> Option<&str> {
-    Some(part.rsplit_once('-')?.0)
-}
-
 /// What the UIDs of an array and its parts have in common.
 pub fn uid_prefix(uid: &str) -> &str {
     uid.get(..UID_LETTERS).unwrap_or(uid)

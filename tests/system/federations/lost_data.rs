@@ -144,9 +144,8 @@ fn a_removed_site_costs_data_only_at_the_word_of_its_user() {
     succeeded(&node(&net).apply(&confirmed));
     until(&net, "db", "is confirmed", |app| !has_lost(app));
 
-    says(&net, "two", "spec.failover.mode: prompt");
-    two["spec"]["failover"] = json!({"mode": "prompt"});
-    succeeded(&ctl_with(&net, "apply", &two));
+    says(&net, "two", "set default/two --failover immediate");
+    succeeded(&ctl(&net, "set default/two --failover immediate"));
     assert!(has_lost(&ready_at(&net, "two", &["dresden", "paris"])));
 
     // The site joins again with a cluster that has nothing of the application.

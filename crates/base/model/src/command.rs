@@ -33,6 +33,7 @@ pub enum Action<'a> {
     AbandonData(&'a str),
     UseKept(&'a str),
     Set(&'a str),
+    FailOver,
     Volumes,
     DeleteVolume(&'a str),
 }
@@ -74,7 +75,9 @@ impl AppKey {
             Action::CopyData(site) => format!("move {app} --to {site} --copy-data"),
             Action::AbandonData(site) => format!("move {app} --to {site} --abandon-data"),
             Action::UseKept(site) => format!("move {app} --to {site} --use-kept-volumes"),
-            Action::Set(flags) if name == crate::plain::APP => {
+            Action::FailOver => return self.command(Action::Set("--failover immediate")),
+            // A Job inherits the policy of its namespace.
+            Action::Set(flags) if self.is_plain() => {
                 format!("set -n {namespace} {flags}")
             }
             Action::Set(flags) => format!("set {app} {flags}"),
@@ -102,6 +105,10 @@ mod tests {
         }
         let job = crate::plain::app_of_job("lab", "a.1");
         assert_eq!(job.command(Action::Logs), "`krakectl logs job/a.1 -n lab`");
+        assert_eq!(
+            job.command(Action::FailOver),
+            "`krakectl set -n lab --failover immediate`"
+        );
     }
 
     #[test]

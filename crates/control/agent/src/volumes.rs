@@ -197,8 +197,9 @@ impl Volumes<'_> {
         }
         if reuse == Reuse::Required && is_new && !has_reused {
             let message = format!(
-                "{site} has joined again without the application's data, or has lost it. Give that site its former cluster, or start with empty volumes: {}, or `spec.failover.mode: prompt` at several sites",
-                app.command(Action::AbandonData("SITE"))
+                "{site} has joined again without the application's data, or has lost it. Give that site its former cluster, or start with empty volumes: {}, or at several sites {}",
+                app.command(Action::AbandonData("SITE")),
+                app.command(Action::FailOver)
             );
             return Err(BackendError::new(Code::Invalid, message));
         }

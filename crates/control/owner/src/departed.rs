@@ -47,7 +47,7 @@ pub(crate) fn awaited<'a>(app: &'a StoredApp, world: &dyn World) -> Option<&'a T
 /// without any. With `now`, the text has the age of each other copy.
 pub(crate) fn way_out(app: &StoredApp, site: &str, now: Option<Timestamp>) -> String {
     if app.order.is_some() {
-        return "`spec.failover.mode: prompt` gives up that data".to_owned();
+        return format!("{} gives up that data", app.app.command(Action::FailOver));
     }
     let mut ways = ways_back(app, now);
     ways.push(format!(

@@ -51,7 +51,6 @@ const MIGRATES: &str = "spec.migration.enabled: true";
 /// The advice that comes before that setting, because it loses no data.
 const COPIES: &str = "with `spec.migration.data: copy` it would move with its volumes; ";
 /// The setting that lets it leave a lost site or cluster.
-const FAILS_OVER: &str = "spec.failover.mode: prompt";
 
 /// The inputs of a status.
 #[derive(Clone, Copy)]
@@ -367,7 +366,10 @@ fn policy(
             let app = inputs.app;
             let can_copy = app.needs.has_data && !app.keeps_machines() && app.order.is_none();
             let copy = if can_copy { COPIES } else { "" };
-            format!("; it stays: {copy}{}", way_out(app, MIGRATES))
+            format!(
+                "; it stays: {copy}{}",
+                way_out(app, &format!("`{MIGRATES}`"))
+            )
         };
         (
             Reason::ConstraintsBroken,
@@ -450,7 +452,7 @@ fn way_out(app: &StoredApp, setting: &str) -> String {
     } else {
         ""
     };
-    format!("with `{setting}` it would restart elsewhere{price}")
+    format!("with {setting} it would restart elsewhere{price}")
 }
 
 /// Says that an application waits for its lost site, and which setting would end that. Empty if it
@@ -477,7 +479,7 @@ fn waiting(app: &StoredApp, now: Timestamp) -> String {
         true => departed::way_out(app, "SITE", Some(now)),
         false => {
             let mut ways = left_behind::ways_back(app, Some(now));
-            ways.push(way_out(app, FAILS_OVER));
+            ways.push(way_out(app, &app.app.command(Action::FailOver)));
             ways.join("; ")
         }
     };

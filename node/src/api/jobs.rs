@@ -140,6 +140,8 @@ fn turn(parts: &ApiParts, app: &AppKey, (job, own): (&Value, &Job)) -> (String, 
 
 /// What a Job waits for that has a place in the queues of the sites.
 const FOR_SITE: &str = "for a site;";
+/// What a Job waits for that its user has left without pods.
+const NO_PODS: &str = "for you to raise its `parallelism`, which is 0 and allows no pod";
 /// What a Job waits for while a move with data lets none start.
 const MOVED: &str = "until its namespace has moved with its data";
 /// What a Job waits for that its site holds back.
@@ -466,6 +468,9 @@ pub(super) fn explain(parts: &ApiParts, app: &AppKey) -> Option<(JobWhy, Option<
                 copy.site()
             );
             (Some(why), Some(running.app_view().key()))
+        }
+        _ if view.kind == JobKind::Job && job["spec"]["parallelism"] == 0 => {
+            (Some(NO_PODS.to_owned()), None)
         }
         _ if narrow.is_some() && held.is_none() => (narrow, child.is_some().then(|| app.clone())),
         Some(Placed::Alone) if site.is_some() || held.is_some() => {

@@ -160,11 +160,13 @@ fn an_array_obeys_its_quota_its_parallelism_and_its_suspension() {
         ("parallelism", json!(3), 3),
         ("suspend", json!(true), 0),
         ("suspend", json!(false), 3),
+        ("parallelism", json!(0), 0),
     ] {
         job["spec"][field] = value;
         succeeded(&node(net).apply(&job));
         running(pods);
     }
+    explains(net, "array", "raise its `parallelism`");
     assert!(status(net)["failed"].is_null());
     // The parts do not count as Jobs.
     job["metadata"]["name"] = "other".into();

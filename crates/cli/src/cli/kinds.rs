@@ -16,7 +16,7 @@ pub struct Selection {
 
 fn matches(resource: &Resource, word: &str) -> bool {
     let word = word.to_lowercase();
-    let groups = [".krake.dev", ".rbac.authorization.k8s.io"].into_iter();
+    let groups = [".krake.dev", ".batch", ".rbac.authorization.k8s.io"].into_iter();
     let word = groups
         .filter_map(|group| word.strip_suffix(group))
         .next_back()

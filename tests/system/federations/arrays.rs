@@ -91,6 +91,10 @@ fn an_array_uses_all_sites_runs_each_index_once_and_is_one_job() {
         ],
         [&json!("0-39"), &json!(40)]
     );
+    until("the table has its sites", || {
+        succeeded(&ctl(net, "get jobs -o wide")).contains("dresden,paris,stockholm")
+    });
+    assert!(succeeded(&ctl(net, "describe job array")).contains("0-39"));
 
     net.run(&["chaos", "kill", "stockholm", "--node-only"]);
     net.run(&["chaos", "restart", "stockholm"]);

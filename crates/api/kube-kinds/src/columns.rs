@@ -364,7 +364,10 @@ pub(crate) fn job() -> Vec<Column> {
         Column {
             priority: 1,
             ..Column::computed("Site", "Where it runs, or has run.", |job| {
-                or_none(text(job, "/metadata/labels/krake.dev~1site"))
+                or_none(match text(job, "/metadata/annotations/krake.dev~1sites") {
+                    "" => text(job, "/metadata/labels/krake.dev~1site"),
+                    of_array => of_array,
+                })
             })
         },
     ]

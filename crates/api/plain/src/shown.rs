@@ -3,7 +3,7 @@
 //! These values are not stored, so no leader sends them to a site, and no digest depends on them.
 
 use krake_model::Viewed as _;
-use krake_model::keys::{APP_LABEL, OBJECT, ORIGIN, PART, SITE, SITE_LABEL};
+use krake_model::keys::{APP_LABEL, OBJECT, ORIGIN, PART, SITE, SITE_LABEL, SITES};
 use krake_workload::shipped::{has_ended, origin};
 use serde_json::{Value, json};
 
@@ -46,6 +46,13 @@ pub fn job(job: &mut Value, site: Option<&str>) {
     }
     if let Some(site) = site {
         job["metadata"]["labels"][SITE] = site.into();
+    }
+}
+
+/// Names the sites of an array that is split. A label could not hold that list.
+pub fn array(job: &mut Value, sites: Option<&str>) {
+    if let Some(sites) = sites {
+        job["metadata"]["annotations"][SITES] = sites.into();
     }
 }
 

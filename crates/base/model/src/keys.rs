@@ -149,7 +149,7 @@ keys! {
         SITE("krake.dev/site", "plain Job", Reserved(Annotation)):
             "the site that runs it, or has run it; stored, but not shown",
         SITES("krake.dev/sites", "plain Job", Krake(Annotation)):
-            "all sites that keep pods of it, with commas; stored, but not shown",
+            "all sites that keep pods of it, with commas; shown only for a split array",
         RUN_TIME("krake.dev/run-time", "plain Job with `activeDeadlineSeconds`", Krake(Annotation)):
             "the milliseconds of its earlier attempts, and the start of this one; stored, but not \
             shown",

@@ -77,6 +77,11 @@ pub fn sites(entry: &Entry) -> impl Iterator<Item = &str> {
     earlier.flat_map(|all| all.split(',')).chain(site(entry))
 }
 
+/// The sites of an array that is split, with commas.
+pub fn sites_of_array(entry: &Entry) -> Option<&str> {
+    note(entry, SITES).filter(|_| note(entry, PLACED).and_then(Placed::read) == Some(Placed::Split))
+}
+
 /// The stored `batch/v1` Job behind a manifest, as this node's replica has it.
 pub fn plain_job(catalog: &Catalog, namespace: &str, manifest: &Value) -> Option<Value> {
     let (job, _) = catalog.read(&records::object(PLURAL, namespace, manifest.view().name()))?;

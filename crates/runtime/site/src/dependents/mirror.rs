@@ -117,6 +117,7 @@ impl Mirror {
             notes::hide(&kind.plural, &mut object);
             if kind.kind == DependentKind::Job.name() {
                 krake_plain::shown::job(&mut object, jobs::site(&entry));
+                krake_plain::shown::array(&mut object, jobs::sites_of_array(&entry));
             }
             Some(object)
         };
@@ -163,6 +164,7 @@ impl Mirror {
                 name,
             ));
             krake_plain::shown::job(object, stored.as_ref().and_then(jobs::site));
+            krake_plain::shown::array(object, stored.as_ref().and_then(jobs::sites_of_array));
         } else if let Some(running) =
             running.filter(|pod| pod.view().annotation(OBJECT) == object.view().try_uid())
         {

@@ -134,7 +134,22 @@ pub struct DisplacedJob {
     pub from: String,
     /// The site where it starts over. `None`: no site fits, so it keeps running.
     pub to: Option<String>,
+    /// Whether it lacks such a site only because the sites that suit it are full.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub waits: bool,
     /// Whether it fails instead, because it must not start twice.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub fails: bool,
+}
+
+impl DisplacedJob {
+    /// The name by which its user knows it.
+    pub fn shown(&self) -> &str {
+        self.array.as_deref().unwrap_or(&self.name)
+    }
+
+    /// Whether it violates the policy until its end, because no other site suits it.
+    pub const fn is_stuck(&self) -> bool {
+        self.to.is_none() && !self.waits
+    }
 }

@@ -5,7 +5,7 @@ pub mod expose;
 pub mod set;
 mod settings;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -247,17 +247,31 @@ fn effects(app: &Value, decisions: &[DecisionRecord]) -> Vec<(Effect, String)> {
     effects
 }
 
-/// The warnings about data, and one for the Jobs that have the same sites.
+/// The warning about the displaced parts of one array.
+fn of_array((name, parts): (&str, Vec<&DisplacedJob>)) -> String {
+    let sites = BTreeSet::from_iter(parts.iter().map(|part| &*part.from));
+    let from = Vec::from_iter(sites).join(", ");
+    if parts.iter().any(|part| part.is_stuck()) {
+        format!("no other site fits Job {name}, so its pods at {from} stay")
+    } else if parts.iter().any(|part| part.waits) {
+        format!("Job {name} keeps pods at {from} until they end, or another site has capacity")
+    } else {
+        format!("Job {name} stops its pods at {from}, and runs their indexes again elsewhere")
+    }
+}
+
+/// The warnings about data, one for each array, and one for the other Jobs that have the same sites.
 fn warnings(Costs { data, jobs }: &Costs) -> Vec<String> {
     let mut groups = BTreeMap::<_, Vec<&str>>::new();
+    let mut arrays = BTreeMap::<&str, Vec<_>>::new();
     for job in jobs {
-        let group = groups.entry((&job.from, &job.to, job.fails)).or_default();
-        let name = job.array.as_deref().unwrap_or(&job.name);
-        if !group.contains(&name) {
-            group.push(name);
+        let fate = (&job.from, &job.to, job.waits, job.fails);
+        match &job.array {
+            Some(array) => arrays.entry(array).or_default().push(job),
+            None => groups.entry(fate).or_default().push(&job.name),
         }
     }
-    let of_jobs = groups.into_iter().map(|((from, to, fails), names)| {
+    let of_jobs = groups.into_iter().map(|((from, to, waits, fails), names)| {
         let more = if names.len() > NAMED_MAX { ", …" } else { "" };
         let named = names[..names.len().min(NAMED_MAX)].join(", ");
         let what = match (names.len(), to) {
@@ -266,11 +280,15 @@ fn warnings(Costs { data, jobs }: &Costs) -> Vec<String> {
             }
             (1, Some(to)) => format!("1 running Job stops at {from}, and starts over at {to}"),
             (n, Some(to)) => format!("{n} running Jobs stop at {from}, and start over at {to}"),
+            (_, None) if waits => {
+                format!("running Jobs stay at {from} until they end, or another site has capacity")
+            }
             (_, None) => format!("no other site fits the running Jobs at {from}, so they stay"),
         };
         format!("{what}: {named}{more}")
     });
-    let all = data.iter().cloned().chain(of_jobs);
+    let of_arrays = arrays.into_iter().map(of_array);
+    let all = data.iter().cloned().chain(of_jobs).chain(of_arrays);
     all.map(|text| format!("warning: {text}")).collect()
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use krake_model::application::{CopyRole, CopyState};
 use krake_model::assignment::{CopyReport, ReportedState};
-use krake_model::decision::{Target, Trigger};
+use krake_model::decision::{Filter, Target, Trigger};
 use krake_model::stakes::Emptying;
 use krake_model::{DecisionRecord, NodeId, Resources, Steady, Timestamp};
 use krake_placement::appraisal::best_site;
@@ -34,6 +34,17 @@ pub enum Fate {
     Moves(Target, String),
     /// Its site has failed, and it runs nowhere, for this reason.
     Stops(String),
+}
+
+/// What becomes of a Job that may not stay at its site.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Displacement {
+    /// It starts again there.
+    Moves(Target),
+    /// It keeps running until it ends, or a site that suits it has capacity.
+    Waits,
+    /// It keeps running, because no other site suits it.
+    Stuck,
 }
 
 /// A federation as it is, except for the supposed failures and values.
@@ -173,21 +184,29 @@ impl<'a> Supposed<'a> {
         self.foresee(app, &Memory::default())
     }
 
-    /// Decides about a Job that is placed by itself. [`Fate::Stops`]: it may not stay at its site,
-    /// but keeps running there because no other one fits.
-    pub fn decide_job(&mut self, app: &StoredApp) -> Fate {
+    /// Decides about a Job that is placed by itself. `None`: it has no site, or may stay there.
+    pub fn decide_job(&mut self, app: &StoredApp) -> Option<Displacement> {
         let memory = remembered(app);
         if app.active().is_none() || batch::stays(app, &mut memory.clone(), self).is_some() {
-            return Fate::Stays;
+            return None;
         }
-        let (_, record) = self.foresee(app, &memory);
-        match record
-            .chosen
-            .filter(|to| Some(to) != record.previous.as_ref())
-        {
-            Some(to) => Fate::Moves(to, record.reason),
-            None => Fate::Stops(record.reason),
-        }
+        let (sites, record) = self.foresee(app, &memory);
+        let is_other = |to: &Target| Some(to) != record.previous.as_ref();
+        let is_only_full = |site: &SiteState| {
+            let own = record
+                .candidates
+                .iter()
+                .filter(|one| one.target == site.target);
+            let mut rejections = own.flat_map(|one| &one.rejections);
+            is_other(&site.target)
+                && record.needs.fits(&site.total)
+                && rejections.all(|one| one.filter == Filter::Capacity)
+        };
+        Some(match record.chosen.clone().filter(is_other) {
+            Some(to) => Displacement::Moves(to),
+            None if sites.iter().any(is_only_full) => Displacement::Waits,
+            None => Displacement::Stuck,
+        })
     }
 
     /// Decides about the slots of an application at several sites. Returns where each runs now,

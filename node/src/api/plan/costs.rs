@@ -12,11 +12,11 @@ use krake_node_catalog::records;
 use krake_node_objects::admission::transfers::of_move;
 use krake_owner::StoredApp;
 use krake_owner::stakes::of_change;
-use krake_owner::what_if::{Fate, Supposed};
-use krake_plain::batch::array;
+use krake_owner::what_if::{Displacement, Supposed};
 use krake_plain::batch::child::Inheritance;
 use krake_spec::validate;
 use krake_workload::jobs::JobView;
+use krake_workload::jobs::parts::array_in;
 use serde::Deserialize as _;
 
 use super::dry_run::key_of;
@@ -69,6 +69,7 @@ fn tied_jobs(app: &StoredApp, decisions: &[DecisionRecord]) -> Vec<DisplacedJob>
         array: None,
         from: from.site.clone(),
         to: Some(to.site.clone()),
+        waits: false,
         fails: job.starts_once,
     });
     let crons = app.status.unready.iter().filter(|one| {
@@ -79,6 +80,7 @@ fn tied_jobs(app: &StoredApp, decisions: &[DecisionRecord]) -> Vec<DisplacedJob>
         array: None,
         from: from.site.clone(),
         to: Some(to.site.clone()),
+        waits: false,
         fails: true,
     });
     displaced.chain(runs).collect()
@@ -102,19 +104,18 @@ fn displaced_jobs(parts: &ApiParts, question: &Question) -> Vec<DisplacedJob> {
         let spec = ApplicationSpec::deserialize(&spec).ok()?;
         let resolved = validate(&spec, namespace, &definitions, &parts.defaults).ok()?;
         let (app, _) = planned(parts, &key, Some(&child), &spec, resolved);
-        let to = match supposed.decide_job(&app) {
-            Fate::Stays => return None,
-            Fate::Moves(to, _) => Some(to.site),
-            Fate::Stops(_) => None,
+        let (to, waits) = match supposed.decide_job(&app)? {
+            Displacement::Moves(to) => (Some(to.site), false),
+            Displacement::Waits => (None, true),
+            Displacement::Stuck => (None, false),
         };
         Some(DisplacedJob {
             fails: JobView::job(job)?.starts_once(),
             name: key.job()?,
-            array: array::array_of(job.view().name())
-                .filter(|_| array::is_part(job))
-                .map(str::to_owned),
+            array: array_in(&child).map(str::to_owned),
             from: app.active()?.target.site.clone(),
             to,
+            waits,
         })
     });
     displaced.collect()

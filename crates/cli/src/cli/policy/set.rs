@@ -84,7 +84,9 @@ async fn await_jobs(
     jobs: &[DisplacedJob],
     deadline: &Deadline,
 ) -> Outcome {
-    for DisplacedJob { name, from, .. } in jobs.iter().filter(|job| job.to.is_some()) {
+    let title = |job: &DisplacedJob| title_of(job.shown()).replace('/', " ");
+    for job in jobs.iter().filter(|job| !job.is_stuck()) {
+        let DisplacedJob { name, from, .. } = job;
         let path = Resource::applications().object(namespace, &app_of_job(namespace, name).name);
         let has_left = async {
             loop {
@@ -102,21 +104,22 @@ async fn await_jobs(
         deadline.limit(has_left).await.ok_or_else(|| {
             let text = format!(
                 "the policy is set, but {} has not moved from {from} yet",
-                title_of(name).replace('/', " ")
+                title(job)
             );
             Report::new(Exit::TimedOut, "timeout", text)
         })??;
     }
-    let Some(DisplacedJob { name, from, .. }) = jobs.iter().find(|job| job.to.is_none()) else {
+    let Some(job) = jobs.iter().find(|job| job.is_stuck()) else {
         return Ok(());
     };
     let text = format!(
-        "the policy is set, but {} runs at {from}, which violates it",
-        title_of(name).replace('/', " ")
+        "the policy is set, but {} runs at {}, which violates it",
+        title(job),
+        job.from
     );
     let help = format!(
         "{} gives the reason for each site",
-        app_of_job(namespace, name).command(Action::Why)
+        app_of_job(namespace, job.shown()).command(Action::Why)
     );
     let report = Report::new(Exit::Unplaceable, "no-suitable-site", text);
     Err(report.help(help).into())

@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::{RawQuery, State};
 use http::StatusCode;
-use krake_answers::stakes::with_status;
+use krake_answers::stakes::{add, with_status};
 use krake_model::AppKey;
 use krake_model::assignment::Assigned;
 use krake_model::legacy::FORGOTTEN;
@@ -106,7 +106,9 @@ fn in_catalog(parts: &ApiParts, site: &str, how: Emptying, query: &Query) -> Vec
             if stake.outcome == Outcome::Copied {
                 stake.detail = format!("{} ({})", stake.detail, volume_size(&object, &app.status));
             }
-            stakes.extend(with_status(stake, &object, site, how));
+            if let Some(stake) = with_status(stake, &object, site, how) {
+                add(&mut stakes, stake, &object);
+            }
         }
     }
     if !query.brief {

@@ -15,7 +15,7 @@ use krake_workload::jobs::parts::is_part;
 use krake_workload::list;
 use serde_json::{Value, json};
 
-use crate::batches::{LONG, SOON, explains, items, until};
+use crate::batches::{LONG, SOON, explains, items, prints, until};
 
 const BRIEF: Duration = Duration::from_millis(700);
 
@@ -190,6 +190,39 @@ fn an_array_obeys_its_quota_its_parallelism_and_its_suspension() {
         None,
     ));
     until_sites_are_empty(net);
+}
+
+#[test]
+fn a_drain_a_policy_and_the_doctor_name_the_array_once() {
+    let net = &small_sites();
+    succeeded(&node(net).apply(&of(20, 8, LONG)));
+    until("all sites are full", || status(net)["ready"] == 6);
+    let said = |line: &str| {
+        let output = ctl(net, line);
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(!text.contains("array-"), "{text}");
+        text
+    };
+    let drain = said("site drain paris --dry-run");
+    assert_eq!(drain.matches("default/job_array:").count(), 1, "{drain}");
+    let nowhere = said("set --require site=nowhere --dry-run");
+    assert_eq!(
+        nowhere.matches("no other site fits Job array").count(),
+        1,
+        "{nowhere}"
+    );
+    // The allowed site is only full, so the command waits.
+    let set = said("set --require site=dresden --wait --timeout 1s");
+    assert_eq!(
+        set.matches("Job array keeps pods at paris, stockholm")
+            .count(),
+        1,
+        "{set}"
+    );
+    assert!(set.contains("krake::timeout"), "{set}");
+    prints(net, "doctor", "Job default/array violates a constraint");
+    let doctor = said("doctor");
+    assert!(!doctor.contains("more Job"), "{doctor}");
 }
 
 #[test]

@@ -73,6 +73,9 @@ pub struct Finding {
     /// The namespace and the cause, if it is about a plain Job that is placed by itself.
     #[serde(skip)]
     pub(crate) batch: Option<(String, String)>,
+    /// The labels of the Jobs that have this problem, beginning with the one that it names.
+    #[serde(skip)]
+    pub(crate) jobs: Vec<String>,
     /// The `batch` of findings that say the same in more detail.
     #[serde(skip)]
     pub(crate) repeats: Option<(String, String)>,
@@ -219,32 +222,47 @@ fn urgency(one: &Finding) -> (Severity, &str) {
     (one.severity, &one.problem)
 }
 
-/// One finding for Jobs of a namespace that have the same problem.
-fn of_batch(all: &[&Finding]) -> Option<Finding> {
-    let mut first = (*all.iter().min_by_key(|one| urgency(one))?).clone();
-    match all.len() - 1 {
-        0 => {}
-        1 => first
-            .impact
-            .push("1 more Job of its namespace has this problem".to_owned()),
-        more => first.impact.push(format!(
-            "{more} more Jobs of its namespace have this problem"
+/// Names the other Jobs that have the problem of a finding.
+fn with_other_jobs(finding: &Finding) -> Finding {
+    let others = finding.jobs.iter().unique().skip(1).sorted().collect_vec();
+    let names = causes::named(&others, APPLICATIONS_MAX);
+    let mut finding = finding.clone();
+    finding.impact.extend(match others.len() {
+        0 => None,
+        1 => Some(format!(
+            "1 more Job of its namespace has this problem: {names}"
         )),
-    }
-    Some(first)
+        more => Some(format!(
+            "{more} more Jobs of its namespace have this problem: {names}"
+        )),
+    });
+    finding
 }
 
 /// The most urgent of the findings about applications. Jobs have one for each namespace and cause.
 pub fn worst<'a>(findings: impl Iterator<Item = &'a Finding>) -> Vec<Finding> {
     let (of_jobs, mut of_apps): (Vec<_>, Vec<_>) = findings.partition(|one| one.batch.is_some());
-    let batches = of_jobs.into_iter().into_group_map_by(|one| &one.batch);
-    of_apps.retain(|one| !batches.contains_key(&one.repeats));
-    let batches = Vec::from_iter(batches.values().filter_map(|all| of_batch(all)));
+    let mut batches = of_jobs.into_iter().into_group_map_by(|one| &one.batch);
+    // The namespace also knows the Jobs that have no Application now.
+    of_apps.retain(|one| {
+        batches
+            .get_mut(&one.repeats)
+            .map(|all| all.push(one))
+            .is_none()
+    });
+    let batches = Vec::from_iter(batches.values().filter_map(|all| {
+        let detailed = all.iter().filter(|one| one.batch.is_some());
+        let mut first = (*detailed.min_by_key(|one| urgency(one))?).clone();
+        first
+            .jobs
+            .extend(all.iter().flat_map(|one| one.jobs.clone()));
+        Some(first)
+    }));
     let all = of_apps.iter().copied().chain(&batches);
     let (symptoms, others): (Vec<_>, Vec<_>) = all.partition(|one| one.is_symptom);
     let first = [others, symptoms].map(|all| {
         all.into_iter()
             .k_smallest_by_key(APPLICATIONS_MAX, |one| urgency(one))
     });
-    first.into_iter().flatten().cloned().collect()
+    first.into_iter().flatten().map(with_other_jobs).collect()
 }

@@ -13,8 +13,10 @@ use std::time::Duration;
 use krake_model::application::{AppPhase, ApplicationStatus};
 use krake_model::command::Action;
 use krake_model::condition::{ConditionType, Reason};
+use krake_model::jobs::title_of;
 use krake_model::{AppKey, Timestamp, Viewed as _};
 use krake_workload::jobs::Progress;
+use krake_workload::jobs::parts::array_key;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -134,7 +136,12 @@ impl Rules<'_> {
         let mut finding = match self.key.job_subject() {
             Some(job) => {
                 let namespace = &self.key.namespace;
+                // The site's messages name a part, and the key its array.
+                let [own, shown] = [&self.app.app_view().key(), &self.key]
+                    .map(|key| title_of(&key.job().unwrap_or_default()));
+                let detail = detail.replace(&own, &shown);
                 let mut finding = Finding::new(format!("{job} {what}{detail}"), help);
+                finding.jobs.extend(self.key.job());
                 finding.batch = Some((namespace.clone(), what.to_owned()));
                 finding
             }
@@ -201,7 +208,9 @@ pub fn of(app: &Value, view: &View) -> Assessment {
     let manifests = app.manifests();
     let is_current = status.observed_generation >= app.view().generation();
     let mut rules = Rules {
-        key: name_of(app).unwrap_or_else(|| AppKey::new("NAMESPACE", "NAME")),
+        key: array_key(app)
+            .or_else(|| name_of(app))
+            .unwrap_or_else(|| AppKey::new("NAMESPACE", "NAME")),
         timeout: krake_spec::ready_timeout(&app["spec"], view.ready_timeout),
         batch: Progress::of_all(manifests, status, is_current)
             .or_else(|| Progress::of_summary(app)),

@@ -8,6 +8,7 @@ use krake_model::served::{Served, ServedState};
 use krake_model::stakes::{Emptying, Outcome, Stake};
 use krake_model::{Timestamp, Viewed as _};
 use krake_workload::data::{Fate, fate_at};
+use krake_workload::jobs::parts::array_key;
 use krake_workload::list;
 use krake_workload::needs::stays_at_drained_site;
 use serde::Deserialize as _;
@@ -131,6 +132,24 @@ pub fn with_status(mut stake: Stake, app: &Value, site: &str, how: Emptying) -> 
         _ => {}
     }
     Some(stake)
+}
+
+/// Adds the stake of an Application to a list. The parts of an array share one, which has the
+/// array's name and the worst of their outcomes.
+pub fn add(stakes: &mut Vec<Stake>, mut stake: Stake, app: &Value) {
+    let Some(array) = array_key(app) else {
+        return stakes.push(stake);
+    };
+    stake.name = array.to_string();
+    if stake.outcome == Outcome::Moves {
+        "its pods here stop, and their indexes run again elsewhere".clone_into(&mut stake.detail);
+    }
+    let rank = |one: &Stake| (!one.outcome.is_awaited(), one.outcome);
+    match stakes.iter_mut().rfind(|one| one.name == stake.name) {
+        Some(known) if rank(&stake) < rank(known) => *known = stake,
+        Some(_) => {}
+        None => stakes.push(stake),
+    }
 }
 
 /// The stake of an Application that has moved, while its new site does not serve its clients yet.

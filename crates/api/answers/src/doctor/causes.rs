@@ -63,7 +63,7 @@ impl Resident {
 
 type Residents<'a> = [(&'a AppKey, &'a Resident)];
 
-fn named<T: ToString>(all: &[T], most: usize) -> String {
+pub(super) fn named<T: ToString>(all: &[T], most: usize) -> String {
     let first = all.iter().take(most).map(T::to_string).join(", ");
     match all.len().saturating_sub(most) {
         0 => first,

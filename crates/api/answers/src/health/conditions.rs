@@ -219,7 +219,7 @@ impl Rules<'_> {
     /// Judges the worst of the Jobs that are placed by themselves. One that has failed beside a
     /// service has its own status, and says nothing about the service.
     fn jobs_elsewhere(&mut self) {
-        let Some((trouble, job)) = Trouble::of_summary(self.app) else {
+        let Some((trouble, job, others)) = Trouble::of_summary(self.app) else {
             return;
         };
         let (namespace, app) = (
@@ -259,12 +259,16 @@ impl Rules<'_> {
         };
         let finding = self.report(state, (what, &format!(": {}", title_of(job))), help, None);
         finding.repeats = repeats.map(|what| (namespace, what.to_owned()));
+        finding
+            .jobs
+            .extend([job].into_iter().chain(others).map(str::to_owned));
         finding.is_symptom = trouble == Trouble::Lost;
     }
 
     fn failed_jobs(&mut self) {
         self.jobs_elsewhere();
-        if let Some(job) = self.status.jobs.iter().find(|job| job.barred) {
+        let barred = self.status.jobs.iter().filter(|job| job.barred);
+        if let Some(job) = barred.clone().next() {
             let why = match self.app.app_view().is_composed() {
                 true => app_of_job(&self.key.namespace, &job.name).command(Action::Why),
                 false => self.key.command(Action::WhyInDetail),
@@ -278,7 +282,9 @@ impl Rules<'_> {
                 ),
                 help,
                 None,
-            );
+            )
+            .jobs
+            .extend(barred.map(|job| job.name.clone()));
         }
         let failed = &self.status.failed_jobs;
         if failed.is_empty() || self.app.app_view().is_composed() && self.batch.is_none() {

@@ -183,15 +183,20 @@ fn jobs_have_one_finding_for_each_namespace_and_cause_and_none_while_they_wait()
     };
     let lab = (10..40).flat_map(|number| findings("lab", number, true));
     let others = [findings("shop", 1, true), findings("idle", 1, false)].concat();
-    let all = Vec::from_iter(lab.chain(others));
+    let mut objects = app(&[web()], "Running", Some(2));
+    objects["metadata"] = json!({"namespace": "shop", "name": "objects",
+        "annotations": {krake_model::keys::SUMMARY: "Waiting sweep-0 barred sweep-1 sweep-2"}});
+    let all = Vec::from_iter(lab.chain(others).chain(of(&objects, &view(9000)).findings));
     let found = crate::doctor::worst(all.iter());
     let said = Vec::from_iter(found.iter().map(|one| (&*one.problem, one.impact.concat())));
-    let more = "29 more Jobs of its namespace have this problem".to_owned();
+    let names = Vec::from_iter((11..31).map(|number| format!("sweep-{number}"))).join(", ");
+    let more = format!("29 more Jobs of its namespace have this problem: {names} and 9 more");
+    let of_summary = "2 more Jobs of its namespace have this problem: sweep-0, sweep-2".to_owned();
     assert_eq!(
         said,
         [
             ("Job lab/sweep-10 has no site: sweep-10", more),
-            ("Job shop/sweep-1 has no site: sweep-1", String::new())
+            ("Job shop/sweep-1 has no site: sweep-1", of_summary)
         ]
     );
 }

@@ -4,7 +4,7 @@
 //! Applications that wait, so they need only the first few of each size and priority.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use krake_model::Viewed as _;
 use krake_model::application::{ApplicationStatus, CopyRole, CopyState};
@@ -208,12 +208,25 @@ pub fn summary(
             Progress::Waiting if barred.has(job) => Trouble::Barred,
             _ => children.get(name)?.trouble?,
         };
-        Some((trouble, job.turn, name))
+        let array = array::array_of(name).filter(|_| job.role == Role::Part);
+        Some((trouble, job.turn, array.unwrap_or(name)))
     });
-    let worst = troubled
-        .min()
-        .map(|(trouble, _, name)| trouble.of_job(name));
-    Some(progress.word().to_owned() + &worst.unwrap_or_default())
+    let mut text = progress.word().to_owned();
+    if let Some((worst, _, first)) = troubled.clone().min() {
+        text += &worst.of_job(first);
+        // Not each Job that no site can run has an Application that says so.
+        let others = troubled.filter(|(trouble, _, name)| {
+            (*trouble, worst) == (Trouble::Barred, Trouble::Barred) && *name != first
+        });
+        let others = BTreeSet::from_iter(others.map(|(.., name)| name));
+        text.extend(
+            others
+                .into_iter()
+                .take(BARRED_MAX)
+                .flat_map(|name| [" ", name]),
+        );
+    }
+    Some(text)
 }
 
 /// The site with the most of a namespace's Pods that are placed by themselves.

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::child::{Inheritance, Shared, application};
 use super::choice::{Chooser, Free, Home, first, leave_out};
-use super::dispatch::{Child, Job, Plan, plan, summary};
+use super::dispatch::{Child, Job, Plan, Role, plan, summary};
 use super::*;
 use crate::object;
 
@@ -389,6 +389,31 @@ fn the_summary_names_a_job_that_no_site_can_run_before_one_that_has_failed() {
     assert_eq!(
         [Progress::Running, Progress::Failed].map(of),
         ["Running y barred", "Waiting y barred"]
+    );
+    let [whole, first, second] = [1, 2, 3].map(|number| Job {
+        role: if number == 1 {
+            Role::Single
+        } else {
+            Role::Part
+        },
+        ..open("a", 0, number)
+    });
+    let jobs = [("y", &whole), ("z-1", &first), ("z-2", &second)].into();
+    let children = [("y", 1), ("z-1", 2), ("z-2", 3)].map(|(name, number)| {
+        (
+            name,
+            Child {
+                is_barred: true,
+                ..child(number, false)
+            },
+        )
+    });
+    let children = children.iter().map(|(name, one)| (*name, one)).collect();
+    let mut known = Barred::default();
+    known.note(&jobs, &children);
+    assert_eq!(
+        summary(&jobs, &children, &known).unwrap(),
+        "Waiting y barred z"
     );
 }
 

@@ -152,12 +152,17 @@ const TROUBLES: [(Trouble, &str); 5] = [
 ];
 
 impl Trouble {
-    /// The worst trouble among the Jobs of a namespace, with the label of that Job.
-    pub fn of_summary(application: &Value) -> Option<(Self, &str)> {
+    /// The worst trouble among the Jobs of a namespace, with the label of that Job, and those of
+    /// some other Jobs that have it.
+    pub fn of_summary(application: &Value) -> Option<(Self, &str, Vec<&str>)> {
         let mut words = application.view().annotation(SUMMARY)?.split(' ').skip(1);
         let (job, word) = (words.next()?, words.next().unwrap_or_default());
         let found = TROUBLES.into_iter().find(|(_, known)| *known == word);
-        Some((found.map_or(Self::Stuck, |(trouble, _)| trouble), job))
+        Some((
+            found.map_or(Self::Stuck, |(trouble, _)| trouble),
+            job,
+            words.collect(),
+        ))
     }
 
     /// Its part of that annotation.

@@ -13,6 +13,7 @@ mod client;
 pub mod contract;
 pub mod custom;
 pub mod differential;
+pub mod grid;
 pub mod helm;
 pub mod jobs;
 mod kubectl;

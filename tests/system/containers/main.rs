@@ -13,4 +13,5 @@ mod several;
 mod stack;
 mod sweep;
 mod traffic;
+mod training;
 mod web;

@@ -1,29 +1,17 @@
 //! Resumable Jobs pause in bad hours, free their capacity meanwhile, and end.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
 
-use std::path::Path;
 use std::time::Duration;
 
 use krake_model::jobs::{JobState, JobStatus};
 use krake_model::keys::{DURATION, FINISH_WITHIN, RESUMABLE};
 use krake_tests::apps::{ctl, node};
+use krake_tests::grid::Grid;
 use krake_tests::jobs::{Runs, job};
 use krake_tests::{Testnet, refused, succeeded, wait_for};
 use serde_json::{Value, json};
 
 const SOON: Duration = Duration::from_secs(120);
-/// The length of an hour in seconds.
-const HOUR: i64 = 20;
-
-/// Publishes 400 g/kWh for so many hours from the present one, and 100 for the later ones.
-fn publish(file: &Path, dirty: i64) {
-    let first = jiff::Timestamp::now().as_second() / HOUR;
-    let times = Vec::from_iter((0..48).map(|hour| (first + hour) * HOUR));
-    let values = Vec::from_iter((0..48).map(|hour| if hour < dirty { 400 } else { 100 }));
-    let next = file.with_extension("new");
-    std::fs::write(&next, json!({"v": values, "t": times}).to_string()).unwrap();
-    std::fs::rename(next, file).unwrap();
-}
 
 /// A simulated pod has no checkpoints, so it runs for its whole time again after a pause.
 fn resumable(name: &str) -> Value {
@@ -43,15 +31,15 @@ fn paused(net: &Testnet, (app, name): (&str, &str)) -> JobStatus {
 
 #[test]
 fn resumable_jobs_pause_in_bad_hours_through_a_restart_and_then_end() {
-    let scratch = tempfile::tempdir().unwrap();
-    let file = &scratch.path().join("grid.json");
-    publish(file, 0);
-    let source = format!(
-        r#"--set=metric_sources=[{{name = "grid", type = "file", path = {file:?}, interval = "1s", metrics.carbon = {{query = "$.v", time = "$.t"}}}}]"#
-    );
-    let hour = format!("--set=testnet.hour={HOUR}s");
-    let others = ["--set=metrics={pue = 1.0}", "--set=capacity.cpu=\"2\""];
-    let net = &Testnet::small(&["--sites=1", &source, &hour, others[0], others[1]]);
+    let grid = Grid::clean();
+    let [source, hour, metrics] = &grid.arguments();
+    let net = &Testnet::small(&[
+        "--sites=1",
+        source,
+        hour,
+        metrics,
+        "--set=capacity.cpu=\"2\"",
+    ]);
     let (site, runs) = (node(net), Runs::record(net));
     let mut endless = resumable("endless");
     endless["metadata"]["annotations"] = json!({RESUMABLE: "true"});
@@ -67,7 +55,7 @@ fn resumable_jobs_pause_in_bad_hours_through_a_restart_and_then_end() {
         succeeded(&site.apply(&object));
     }
     runs.until(2, SOON, |_| true);
-    publish(file, 30);
+    grid.publish(30);
     let both = [("objects", "train"), ("job_alone", "alone")];
     for (app, name) in both {
         let plan = paused(net, (app, name));
@@ -92,7 +80,7 @@ fn resumable_jobs_pause_in_bad_hours_through_a_restart_and_then_end() {
     succeeded(&ctl(net, "start objects --job alone"));
     runs.until(2, SOON, |run| run.name == "alone");
     paused(net, both[0]);
-    publish(file, 0);
+    grid.publish(0);
     for (_, name) in both {
         site.watch(&["jobs", name], "it completes", SOON, |job| {
             job["status"]["succeeded"].as_u64()

@@ -6,7 +6,7 @@ use std::time::Duration;
 use itertools::Itertools as _;
 use krake_model::Viewed as _;
 use krake_model::keys::{PREEMPTIBLE, REQUIRE};
-use krake_tests::apps::node;
+use krake_tests::apps::{ctl, node};
 use krake_tests::jobs::{Runs, job, tied};
 use krake_tests::sealed::{User, holders};
 use krake_tests::{Testnet, succeeded, wait_for};
@@ -135,6 +135,23 @@ fn a_job_skips_its_finished_indexes_at_another_site_and_each_site_keeps_its_pods
             .iter()
             .all(|site| at(site, "jobs", "array").is_none())
     });
+}
+
+#[test]
+fn a_drain_repeats_no_finished_index() {
+    let net = &Testnet::small(&["--sites=3", "--no-gateways"]);
+    let runs = Runs::record(net);
+    let mut job = sweep("array", "Indexed", 160, Duration::from_millis(300));
+    job["spec"]["parallelism"] = 4.into();
+    succeeded(&node(net).apply(&job));
+    for site in ["stockholm", "paris"] {
+        runs.until(8, SOON, |run| run.site == site && run.has_succeeded);
+        succeeded(&ctl(net, &format!("site drain {site}")));
+        succeeded(&ctl(net, &format!("site uncordon {site}")));
+    }
+    has_done(net, "array", 160);
+    runs.until(160, SOON, |run| run.has_succeeded);
+    assert_eq!(successes(&runs, "array"), (0..160).map(Some).collect_vec());
 }
 
 #[test]

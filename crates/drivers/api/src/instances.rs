@@ -97,6 +97,15 @@ pub trait Instances: Send + Sync {
         Err(BackendError::new(Code::Unsupported, text))
     }
 
+    /// Reads the Job that the backend has kept after the removal of its application, for the logs of
+    /// its pods. `namespace` is that of the federation.
+    ///
+    /// # Errors
+    /// When the backend does not answer.
+    async fn kept_job(&self, _namespace: &str, _name: &str) -> Result<Option<Value>, BackendError> {
+        Ok(None)
+    }
+
     /// Lists the events of the components and the dependents with this kind and name, in a
     /// namespace of the federation. [`Instances::proxy`] has those of instances.
     ///

@@ -67,6 +67,23 @@ impl Inner {
         Ok(found)
     }
 
+    /// A Job that no application has any more. The cache may lack its last status.
+    pub(super) async fn kept_job(
+        &self,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Option<Value>, BackendError> {
+        let Some(kept) = self.jobs.ended_job(namespace, name) else {
+            return Ok(None);
+        };
+        let api = self
+            .api_for_dependents(DependentKind::Job, kept.view().namespace())
+            .await?;
+        Ok(call("reading a Job", api.get_opt(name))
+            .await?
+            .map(|job| json!(job)))
+    }
+
     /// The claims that controllers have created, and the kept ones that they would get back.
     pub(super) async fn controlled_claims(
         &self,

@@ -338,6 +338,10 @@ impl Instances for KubernetesBackend {
         self.inner().alter(object, alteration, is_dry_run).await
     }
 
+    async fn kept_job(&self, namespace: &str, name: &str) -> Result<Option<Value>, BackendError> {
+        self.inner().kept_job(namespace, name).await
+    }
+
     async fn list_events(
         &self,
         namespace: &str,

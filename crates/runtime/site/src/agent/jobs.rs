@@ -11,8 +11,7 @@ use krake_agent::jobs::{Limits, Planner};
 use krake_agent::jobs::{Way, Wish};
 use krake_agent::machine::PAUSE_MIN;
 use krake_agent::orders::Run;
-use krake_driver::{JobOrder, Observed, TimedJob};
-use krake_model::AppUid;
+use krake_driver::{BackendError, Code, JobOrder, Observed, TimedJob};
 use krake_model::Timestamp;
 use krake_model::Viewed as _;
 use krake_model::application::Assignment;
@@ -20,11 +19,13 @@ use krake_model::continuity::UnreadyState;
 use krake_model::decision::Target;
 use krake_model::jobs::{JobState, JobStatus};
 use krake_model::plain::APP;
+use krake_model::{AppKey, AppUid};
+use krake_node_catalog::catalog::{as_read, put};
 use krake_node_catalog::clock::now;
 use krake_node_catalog::level;
 use krake_node_catalog::level::Feature;
-use krake_node_catalog::records::CopyReport;
-use krake_node_objects::plain::jobs::plain_job;
+use krake_node_catalog::records::{self, CopyReport};
+use krake_node_objects::plain::jobs::{PLURAL, plain_job};
 use krake_node_objects::quota::Quotas;
 use krake_owner::world::World as _;
 use krake_placement::decide::SiteState;
@@ -32,6 +33,7 @@ use krake_spec::constraint;
 use krake_workload::jobs::JobKind;
 use krake_workload::jobs::JobSettings;
 use krake_workload::jobs::skipping::{Finished, may_skip};
+use krake_workload::shipped::{has_ended, origin};
 use krake_workload::title;
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -150,6 +152,46 @@ impl Jobs {
             finished.clear();
         }
         finished
+    }
+
+    /// Adds to a plain Job the indexes that it has finished here after the last report. A copy that
+    /// is being removed reports no objects.
+    pub(super) async fn record_indexes(
+        &self,
+        backend: &SiteBackend,
+        app: &AppKey,
+    ) -> Result<(), BackendError> {
+        let (catalog, Some(label)) = (&self.context.federation.catalog, app.job()) else {
+            return Ok(());
+        };
+        let key = records::object(PLURAL, &app.namespace, &label);
+        let open = || {
+            catalog
+                .read(&key)
+                .filter(|(job, _)| may_skip(job, &[]) && !has_ended(job))
+        };
+        if open().is_none() {
+            return Ok(());
+        }
+        let (Some(kept), Some((mut job, entry))) = (
+            backend.driver.kept_job(&app.namespace, &label).await?,
+            open(),
+        ) else {
+            return Ok(());
+        };
+        let finished = Finished::of(&kept).with(&job);
+        if origin(&kept).map(|(uid, _)| uid) != job.view().try_uid()
+            || finished == Finished::of(&job)
+        {
+            return Ok(());
+        }
+        finished.write(&mut job["status"]);
+        let write = put(&*key, records::write(&job), as_read(Some(&entry)));
+        let written = catalog.propose(catalog.group_of(app), vec![write]).await;
+        written.map(drop).map_err(|error| {
+            let message = format!("its finished indexes are not recorded yet: {error}");
+            BackendError::new(Code::Busy, message)
+        })
     }
 
     /// Starts the Jobs of a copy that are due, and reports the copy with its Jobs. Returns the pause

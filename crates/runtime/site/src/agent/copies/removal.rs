@@ -136,6 +136,8 @@ impl Copies {
         if deletion == Deletion::Gone {
             // The owner has to know of them when it learns that the copy is gone.
             self.storage.publish_volumes(backend, &noted.app).await?;
+            // The owner then starts the next copy, which must not repeat them.
+            self.jobs.record_indexes(backend, &noted.app).await?;
         }
         Ok(deletion)
     }

@@ -50,7 +50,6 @@ const SILENT: &str = "its cluster does not answer, so its state is unknown";
 const MIGRATES: &str = "spec.migration.enabled: true";
 /// The advice that comes before that setting, because it loses no data.
 const COPIES: &str = "with `spec.migration.data: copy` it would move with its volumes; ";
-/// The setting that lets it leave a lost site or cluster.
 
 /// The inputs of a status.
 #[derive(Clone, Copy)]

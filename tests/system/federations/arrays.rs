@@ -6,14 +6,16 @@ use std::time::Duration;
 
 use http::Method;
 use itertools::Itertools as _;
+use krake_model::keys::PART;
 use krake_tests::apps::{ctl, node};
 use krake_tests::jobs::{Runs, array, job, most_at_once};
 use krake_tests::{Testnet, succeeded};
 use krake_workload::jobs::indexes::Indexes;
+use krake_workload::jobs::parts::is_part;
 use krake_workload::list;
 use serde_json::{Value, json};
 
-use crate::batches::{LONG, SOON, explains, items, until};
+use crate::batches::{LONG, SOON, explains, items, prints, until};
 
 const BRIEF: Duration = Duration::from_millis(700);
 
@@ -89,6 +91,10 @@ fn an_array_uses_all_sites_runs_each_index_once_and_is_one_job() {
         ],
         [&json!("0-39"), &json!(40)]
     );
+    until("the table has its sites", || {
+        succeeded(&ctl(net, "get jobs -o wide")).contains("dresden,paris,stockholm")
+    });
+    assert!(succeeded(&ctl(net, "describe job array")).contains("0-39"));
 
     net.run(&["chaos", "kill", "stockholm", "--node-only"]);
     net.run(&["chaos", "restart", "stockholm"]);
@@ -158,22 +164,65 @@ fn an_array_obeys_its_quota_its_parallelism_and_its_suspension() {
         ("parallelism", json!(3), 3),
         ("suspend", json!(true), 0),
         ("suspend", json!(false), 3),
+        ("parallelism", json!(0), 0),
     ] {
         job["spec"][field] = value;
         succeeded(&node(net).apply(&job));
         running(pods);
     }
+    explains(net, "array", "raise its `parallelism`");
     assert!(status(net)["failed"].is_null());
     // The parts do not count as Jobs.
     job["metadata"]["name"] = "other".into();
     job["spec"]["suspend"] = true.into();
+    // A user cannot make a Job pass as a part.
+    job["metadata"]["annotations"][PART] = "0".into();
+    job["metadata"]["labels"][PART] = "a".into();
+    job["spec"]["template"]["metadata"]["labels"][PART] = "a".into();
     succeeded(&node(net).apply(&job));
+    until("both Jobs are listed", || {
+        items(node(net), "jobs").len() == 2
+    });
+    assert!(!is_part(&node(net).get(&["jobs", "other"]).unwrap()));
     succeeded(&node(net).request(
         Method::DELETE,
         "/apis/batch/v1/namespaces/default/jobs",
         None,
     ));
     until_sites_are_empty(net);
+}
+
+#[test]
+fn a_drain_a_policy_and_the_doctor_name_the_array_once() {
+    let net = &small_sites();
+    succeeded(&node(net).apply(&of(20, 8, LONG)));
+    until("all sites are full", || status(net)["ready"] == 6);
+    let said = |line: &str| {
+        let output = ctl(net, line);
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(!text.contains("array-"), "{text}");
+        text
+    };
+    let drain = said("site drain paris --dry-run");
+    assert_eq!(drain.matches("default/job_array:").count(), 1, "{drain}");
+    let nowhere = said("set --require site=nowhere --dry-run");
+    assert_eq!(
+        nowhere.matches("no other site fits Job array").count(),
+        1,
+        "{nowhere}"
+    );
+    // The allowed site is only full, so the command waits.
+    let set = said("set --require site=dresden --wait --timeout 1s");
+    assert_eq!(
+        set.matches("Job array keeps pods at paris, stockholm")
+            .count(),
+        1,
+        "{set}"
+    );
+    assert!(set.contains("krake::timeout"), "{set}");
+    prints(net, "doctor", "Job default/array violates a constraint");
+    let doctor = said("doctor");
+    assert!(!doctor.contains("more Job"), "{doctor}");
 }
 
 #[test]

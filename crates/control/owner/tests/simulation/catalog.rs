@@ -17,6 +17,7 @@ use krake_spec::definitions::Definitions;
 use krake_spec::several::bundle_of;
 use krake_spec::{Defaults, validate};
 use krake_workload::history::{History, Origin};
+use krake_workload::jobs::skipping::Finished;
 use serde_json::{Value, json};
 
 use crate::exchanges::CPU_MILLIS;
@@ -55,6 +56,8 @@ pub(crate) struct App {
     /// All bundles that its slots could name.
     pub(crate) bundles: BTreeMap<String, Arc<Bundle>>,
     pub(crate) is_sealed: bool,
+    /// The indexes in the status of the part that it runs, while that part is stored.
+    pub(crate) finished: Option<Finished>,
     mistake: Option<Mistake>,
 }
 
@@ -164,6 +167,7 @@ impl App {
             slots: None,
             bundles: BTreeMap::new(),
             is_sealed: false,
+            finished: None,
             mistake,
         }
     }

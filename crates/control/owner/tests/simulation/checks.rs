@@ -71,6 +71,16 @@ pub(crate) enum Seen {
     PauseAfterFailover,
     /// A queue ends its pause.
     ResumedForQueue,
+    /// A part of an array fails over after some of its indexes were recorded.
+    PartContinued,
+    /// A part goes before its end, and leaves its indexes to others.
+    PartGivenBack,
+    /// A part that does not fail over waits for its lost site.
+    PartWaitsForSite,
+    /// An index starts for the second time.
+    IndexRepeated,
+    /// An array that has begun waits for better hours.
+    ArrayRests,
     /// Its stop waits for a Job.
     WaitForJob,
     /// It returns to kept volumes on which one of its Jobs has ended.
@@ -286,6 +296,9 @@ impl Simulation {
         decision: Option<&DecisionRecord>,
     ) -> Result<(), String> {
         self.check_members(app, before, next)?;
+        if app.stored.app.is_job() && app.stored.deleting {
+            return Ok(());
+        }
         let now = self.now;
         let active = |assign: &Assigned| {
             assign

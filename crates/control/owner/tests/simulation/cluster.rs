@@ -11,6 +11,7 @@ use krake_model::{AppUid, Steady};
 use krake_workload::data::Claims;
 use serde_json::Value;
 
+use crate::arrays::Indexed;
 use crate::catalog::GRACE;
 use crate::contents::{Contents, JOB_TIME};
 use crate::returns::Past;
@@ -42,6 +43,8 @@ pub(crate) struct Copy {
     pub(crate) pods: Vec<Pod>,
     /// Its Jobs, and when they end.
     pub(crate) jobs: Vec<(Value, Steady)>,
+    /// The part of an array, if it runs one instead of these pods and Jobs.
+    pub(crate) part: Option<Indexed>,
     /// When its pods were told to end, because it is deleted or has no lease.
     pub(crate) stopped: Option<Steady>,
     /// When the guard stops it.
@@ -49,6 +52,17 @@ pub(crate) struct Copy {
 }
 
 impl Copy {
+    pub(crate) fn new(assignment: &Assignment) -> Self {
+        Self {
+            assignment: assignment.clone(),
+            pods: Vec::new(),
+            jobs: Vec::new(),
+            part: None,
+            stopped: None,
+            guarded_until: None,
+        }
+    }
+
     pub(crate) fn runs(&self, now: Steady) -> bool {
         self.stopped.is_none_or(|at| now < at + GRACE)
     }
@@ -106,13 +120,7 @@ impl Cluster {
         let image = manifests[0]["spec"]["template"]["spec"]["containers"][0]["image"]
             .as_str()
             .unwrap();
-        let new = || Copy {
-            assignment: assignment.clone(),
-            pods: Vec::new(),
-            jobs: Vec::new(),
-            stopped: None,
-            guarded_until: None,
-        };
+        let new = || Copy::new(assignment);
         let ended = self.ended_jobs(uid, manifests);
         let copy = self.copies.entry(uid).or_insert_with(new);
         if copy.stopped.take().is_some() {
@@ -188,6 +196,10 @@ impl Cluster {
 
     pub(crate) fn observe(&self, uid: AppUid, now: Steady) -> Option<Observed> {
         let copy = self.copies.get(&uid)?;
+        let empty = Observed::new(uid, copy.assignment.app.clone(), copy.assignment.epoch);
+        if let Some(part) = &copy.part {
+            return Some(part.observe(empty));
+        }
         let is_ready = |pod: &Pod| copy.stopped.is_none() && pod.ready.contains(&now);
         let claims = self.claims(uid).into_iter().map(|claim| claim.name);
         let mut unready = copy.unready(now);
@@ -210,7 +222,7 @@ impl Cluster {
             unready,
             services: [("main".to_owned(), vec!["address".to_owned()])].into(),
             claims: claims.collect(),
-            ..Observed::new(uid, copy.assignment.app.clone(), copy.assignment.epoch)
+            ..empty
         };
         Some(Observed {
             has_data: !observed.claims.is_empty(),

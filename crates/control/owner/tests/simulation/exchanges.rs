@@ -37,6 +37,11 @@ impl Simulation {
         self.weather == Weather::Crowded
     }
 
+    /// Whether a site has capacity for only [`ROOM`] copies.
+    fn is_tight(&self) -> bool {
+        self.is_crowded() || self.has_array
+    }
+
     pub(crate) fn site_of(&self, target: &Target) -> Option<usize> {
         self.sites.iter().position(|site| site.target == *target)
     }
@@ -51,11 +56,16 @@ impl Simulation {
         Some(assign.copy_at(self.sites[site].target.node)?.role)
     }
 
+    pub(crate) fn is_ended_part(&self, app: usize) -> bool {
+        self.app(app).end.is_some() && self.app(app).stored.app.is_job()
+    }
+
     /// The applications that have a copy at a site, or the promise of room.
     fn tenants(&self, site: usize) -> impl Iterator<Item = usize> {
         let promises = &self.sites[site].market.promises;
         (0..self.catalog.len()).filter(move |app| {
-            self.role_at(*app, site).is_some() || promises.get(app) > Some(&self.now)
+            let is_promised = promises.get(app) > Some(&self.now);
+            self.role_at(*app, site).is_some() || is_promised && !self.is_ended_part(*app)
         })
     }
 
@@ -76,7 +86,7 @@ impl Simulation {
             memory_bytes: 1 << 30,
             pods: 10,
         };
-        if !self.is_crowded() {
+        if !self.is_tight() {
             return (room(1000), Vec::new());
         }
         let free = ROOM.saturating_sub(self.tenants(site).count());
@@ -96,7 +106,7 @@ impl Simulation {
         });
         let answer = match leaver {
             _ if self.has_leftover(site, app) => return Answer::Refused,
-            _ if others < ROOM || !self.is_crowded() => Answer::Reserved,
+            _ if others < ROOM || !self.is_tight() => Answer::Reserved,
             _ if terms.is_agreed => Answer::IfTheseLeave(Vec::new()),
             Some((leaver, _)) => Answer::IfTheseLeave(vec![Leaver {
                 app: self.app(leaver).stored.app.clone(),

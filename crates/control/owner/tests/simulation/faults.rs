@@ -62,6 +62,8 @@ impl Simulation {
             self.random.random_range(0..SITES),
             self.random.random_range(0..self.catalog.len()),
         );
+        // Users do not write the Applications of parts.
+        let app = if self.has_array { 0 } else { app };
         let kinds = match self.weather {
             Weather::Blips => 0..4,
             Weather::Changes => 3..11,

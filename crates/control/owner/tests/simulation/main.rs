@@ -2,9 +2,8 @@
 //!
 //! The decisions are those of `krake-owner` and `krake-agent`. Everything around them is a model:
 //! the catalog, its lagging replicas, the network, and clusters with pods and volumes. `checks.rs`
-//! has the invariants, and `queues.rs` plays Jobs at full sites.
-//! `KRAKE_SEEDS=FIRST..END` runs other seeds, and `KRAKE_TRACE=1` prints what
-//! happens.
+//! has the invariants, `queues.rs` plays Jobs at full sites, and `arrays.rs` a Job that is split.
+//! `KRAKE_SEEDS=FIRST..END` runs other seeds, and `KRAKE_TRACE=1` prints what happens.
 
 #![allow(
     clippy::unwrap_used,
@@ -12,6 +11,7 @@
     reason = "a test, which can print its trace"
 )]
 
+mod arrays;
 mod catalog;
 mod checks;
 mod cluster;
@@ -119,6 +119,8 @@ struct Simulation {
     weather: Weather,
     /// Whether the sites can copy volumes.
     has_movers: bool,
+    /// Whether the parts of an array compete for the capacity of the sites.
+    has_array: bool,
     mistake: Option<Mistake>,
     now: Steady,
     /// The committed state of each application, after those that replicas may still have.
@@ -137,6 +139,7 @@ impl Simulation {
             has_movers: apps
                 .iter()
                 .any(|app| app.is_sealed || app.spec.guards_data()),
+            has_array: false,
             mistake,
             now: Steady::default(),
             owner: Owner::new(0, 1, apps.len()),
@@ -145,6 +148,23 @@ impl Simulation {
             checks: Checks::default(),
             catalog: apps.into_iter().map(|app| vec![app]).collect(),
         }
+    }
+
+    fn tick(&mut self, has_faults: bool) -> Result<(), String> {
+        self.now = self.now + TICK;
+        if has_faults {
+            self.disturb();
+        }
+        self.change_members();
+        self.run_sites()?;
+        self.check_power()?;
+        self.check_pauses()?;
+        self.run_movers();
+        self.run_owner()?;
+        if self.is_crowded() {
+            self.run_exchanges()?;
+        }
+        self.check()
     }
 }
 
@@ -169,20 +189,7 @@ fn run(
     for (stage, seconds) in STAGES.into_iter().enumerate() {
         let end = simulation.now + Duration::from_secs(seconds);
         while simulation.now < end {
-            simulation.now = simulation.now + TICK;
-            if stage == 1 {
-                simulation.disturb();
-            }
-            simulation.change_members();
-            simulation.run_sites()?;
-            simulation.check_power()?;
-            simulation.check_pauses()?;
-            simulation.run_movers();
-            simulation.run_owner()?;
-            if simulation.is_crowded() {
-                simulation.run_exchanges()?;
-            }
-            simulation.check()?;
+            simulation.tick(stage == 1)?;
         }
         simulation.end_stage(stage)?;
     }

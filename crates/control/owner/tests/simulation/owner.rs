@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use krake_model::assignment::CopyReport;
+use krake_model::assignment::{CopyReport, ReportedState};
 use krake_model::decision::Target;
-use krake_model::{DecisionRecord, Epoch, NodeId, Steady, Timestamp};
+use krake_model::{AppUid, DecisionRecord, Epoch, NodeId, Steady, Timestamp};
 use krake_owner::status::says_the_same;
 use krake_owner::world::{Liveness, World};
 use krake_owner::{Ask, Memory, Next, coordinate};
@@ -32,6 +32,8 @@ pub(crate) struct Owner {
     silent: Vec<(bool, bool)>,
     /// The newcomer that waits for the offer of each application.
     pub(crate) offers: BTreeMap<usize, usize>,
+    /// The last observation of each copy with plain objects.
+    pub(crate) observed: BTreeMap<(AppUid, NodeId), CopyReport>,
     definitions: Arc<Definitions>,
 }
 
@@ -43,8 +45,14 @@ impl Owner {
             apps: vec![Default::default(); apps],
             silent: Vec::new(),
             offers: BTreeMap::new(),
+            observed: BTreeMap::new(),
             definitions: Arc::default(),
         }
+    }
+
+    /// Takes on a new application.
+    pub(crate) fn add(&mut self) {
+        self.apps.push(Default::default());
     }
 
     pub(crate) fn memory(&mut self, app: usize) -> &mut Memory {
@@ -55,7 +63,14 @@ impl Owner {
         self.apps[app].1 = Steady::default();
     }
 
-    pub(crate) fn take(&mut self, app: usize, report: CopyReport) {
+    pub(crate) fn take(&mut self, app: usize, mut report: CopyReport) {
+        let copy = (report.uid, report.node);
+        if matches!(report.state, ReportedState::Deleting | ReportedState::Gone) {
+            self.observed.remove(&copy);
+        } else if !report.objects.is_empty() {
+            self.observed.insert(copy, report.clone());
+            report.objects.clear();
+        }
         self.apps[app].0.report(report);
         self.look_at(app);
     }

@@ -56,7 +56,7 @@ impl Pauses {
 
 impl Site {
     /// The site with two bad hours in every five.
-    fn with_forecast(&self, now: Timestamp) -> SiteState {
+    pub(crate) fn with_forecast(&self, now: Timestamp) -> SiteState {
         let hour = now.as_millis() / HOUR;
         let carbon = |hour: i64| [100.0, 500.0][usize::from((hour + self.pauses.shift) % 5 > 2)];
         let future =

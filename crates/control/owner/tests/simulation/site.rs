@@ -15,6 +15,7 @@ use krake_model::assignment::{CopyReport, ReportedState};
 use krake_model::decision::Target;
 use krake_model::{AppUid, NodeId, Steady};
 use krake_workload::data::Claims;
+use krake_workload::jobs::skipping::Finished;
 use rand::RngExt as _;
 
 use crate::catalog::App;
@@ -150,6 +151,7 @@ impl Site {
         &mut self,
         mut run: Run,
         sealed: Option<&Sealed<'_>>,
+        finished: Option<&Finished>,
         now: Steady,
         mistake: Option<Mistake>,
     ) -> Option<CopyReport> {
@@ -176,6 +178,11 @@ impl Site {
             Action::Report(report) | Action::Retry(report) => Some(report),
             Action::AwaitCatalog | Action::Pause(_) => None,
             Action::Apply { .. } if self.cluster.receives(&assignment.app.name) => None,
+            Action::Apply { manifests, .. } if assignment.app.is_job() => {
+                (self.cluster).apply_part(assignment, manifests.first()?, finished, now)?;
+                machine.applied(Some(assignment.epoch), now);
+                None
+            }
             Action::Apply { manifests, .. } => {
                 let (before, wanted) = (self.cluster.observe(uid, now), Claims::of(&manifests));
                 let reuse = if mistake == Some(Mistake::ReusesVolumes) {
@@ -269,6 +276,10 @@ impl Simulation {
                 continue;
             }
             for app in 0..self.catalog.len() {
+                let uid = self.app(app).stored.uid;
+                if self.is_ended_part(app) && !self.sites[site].cluster.copies.contains_key(&uid) {
+                    continue;
+                }
                 let is_connected = !self.sites[site].silent.contains(&self.now);
                 if is_connected && self.random.random_bool(0.7) {
                     self.sites[site]
@@ -280,7 +291,10 @@ impl Simulation {
                 let report = self.reconcile(site, app);
                 if is_connected {
                     self.tend_volumes(site, app);
-                    self.send(site, app, report);
+                    // A site repeats a report that was lost.
+                    if !(self.has_array && self.random.random_bool(0.3)) {
+                        self.send(site, app, report);
+                    }
                 }
             }
             self.check_deleted(site)?;
@@ -356,7 +370,10 @@ impl Simulation {
             site.process.orders.insert(app, (version, orders));
         }
         match site.process.orders[&app].1.first()?.clone() {
-            (_, Order::Run(run)) => site.run(*run, sealed.as_ref(), now, self.mistake),
+            (_, Order::Run(run)) => {
+                let finished = versions[version].finished.as_ref();
+                site.run(*run, sealed.as_ref(), finished, now, self.mistake)
+            }
             (uid, Order::Remove(removal)) => {
                 let (app, backend) = (stored.app.clone(), site.target.backend.clone());
                 let noted = Assignment {

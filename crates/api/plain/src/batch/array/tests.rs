@@ -1,5 +1,3 @@
-use rand::rngs::StdRng;
-use rand::{RngExt as _, SeedableRng as _};
 use serde_json::json;
 
 use super::*;
@@ -21,13 +19,12 @@ fn end(part: &mut Value, kind: &str, reason: &str) {
     part["status"]["active"] = 0.into();
 }
 
-/// A catalog with one array, and sites that run one index of each part in a second.
+/// A catalog with one array, and a site that runs one index of each part in a second. The owner's
+/// simulation has the faults.
 struct World {
     job: Value,
     parts: BTreeMap<String, Value>,
-    /// What the site of each part has finished, and may not have reported.
-    at_sites: BTreeMap<String, Indexes>,
-    runs: BTreeMap<u64, u32>,
+    runs: Indexes,
     fails: Indexes,
     now: Timestamp,
 }
@@ -37,8 +34,7 @@ impl World {
         Self {
             job: split(&array(more)),
             parts: BTreeMap::new(),
-            at_sites: BTreeMap::new(),
-            runs: BTreeMap::new(),
+            runs: Indexes::default(),
             fails: Indexes::default(),
             now: Timestamp::default(),
         }
@@ -53,23 +49,12 @@ impl World {
         self.parts.values().map(view).collect()
     }
 
-    /// The leader keeps nothing in memory, so each step may be that of a new one.
     fn lead(&mut self) {
         let step = next(&self.job, &self.views(), None, self.now);
         self.parts.retain(|name, _| !step.removed.contains(name));
         self.job = step.job;
         for part in step.written {
-            let (name, own) = (part.view().name(), Part::of(&part, &self.job).unwrap().own);
-            if !self.parts.contains_key(name) {
-                let others = self.views().into_iter().map(|other| other.own);
-                let taken = finished(&self.job).into_iter().chain(others);
-                assert!(
-                    taken.into_iter().all(|one| (&one & &own).is_empty()),
-                    "{own} again"
-                );
-                assert_eq!(finished(&part)[0], &Indexes::all(&self.job) - &own);
-            }
-            self.parts.insert(name.to_owned(), part);
+            self.parts.insert(part.view().name().to_owned(), part);
         }
     }
 
@@ -81,26 +66,15 @@ impl World {
         running.map(|part| part.pods()).sum()
     }
 
-    fn work(&mut self, random: &mut StdRng, [lost_report, lost_site]: [f64; 2]) {
+    fn work(&mut self) {
         self.now = self.now.plus_millis(1000);
-        let open = self.parts.iter_mut().filter(|(_, part)| !has_ended(part));
-        for (name, part) in open.filter(|(_, part)| part["spec"]["suspend"] != true) {
-            if random.random_bool(lost_site) {
-                self.at_sites.remove(name);
-            }
+        let open = self.parts.values_mut().filter(|part| !has_ended(part));
+        for part in open.filter(|part| part["spec"]["suspend"] != true) {
             let [completed, failed] = finished(part);
-            let done = self
-                .at_sites
-                .entry(name.clone())
-                .or_insert_with(|| &completed | &failed);
-            let left = &Indexes::all(part) - done;
-            for index in left.first(width::of(part)).iter() {
-                *self.runs.entry(index).or_default() += 1;
-                *done = &*done | &Indexes::read(&index.to_string());
-            }
-            if random.random_bool(lost_report) {
-                continue;
-            }
+            let left = &(&Indexes::all(part) - &completed) - &failed;
+            let new = left.first(width::of(part));
+            self.runs = &self.runs | &new;
+            let done = &(&(&completed | &failed) | &new);
             let own = Indexes::read(part.view().annotation(krake_model::keys::PART).unwrap());
             let failed = &(&own & done) & &self.fails;
             part["metadata"]["annotations"][SITE] = "oslo".into();
@@ -108,7 +82,7 @@ impl World {
                 .get("startTime")
                 .cloned()
                 .unwrap_or(json!(self.now));
-            part["status"] = json!({"completedIndexes": (&*done - &failed).to_string(), "active": 1,
+            part["status"] = json!({"completedIndexes": (done - &failed).to_string(), "active": 1,
                 "failedIndexes": failed.to_string(), "failed": failed.len(), "startTime": start});
             if left.is_empty() && failed.is_empty() {
                 part["status"]["completionTime"] = json!(self.now);
@@ -120,47 +94,27 @@ impl World {
     }
 
     /// Returns the reason of the array's last condition.
-    fn run(&mut self, seed: u64, faults: [f64; 2]) -> &str {
-        let mut random = StdRng::seed_from_u64(seed);
+    fn run(&mut self) -> &str {
         for _ in 0..5000 {
-            if !random.random_bool(faults[0]) {
-                self.lead();
-                assert!(
-                    has_ended(&self.job) || self.pods() <= width::of(&self.job),
-                    "seed {seed}"
-                );
-            }
+            self.lead();
             if has_ended(&self.job) {
                 return self.job.view().conditions().last().unwrap()["reason"]
                     .as_str()
                     .unwrap();
             }
-            self.work(&mut random, faults);
+            self.work();
         }
-        panic!("seed {seed} does not end: {}", self.job);
+        panic!("it does not end: {}", self.job);
     }
 }
 
 #[test]
-fn without_a_fault_each_index_runs_once_in_few_parts() {
+fn a_large_array_needs_few_parts() {
     let mut world = World::new(&json!({"completions": 2000}));
-    assert_eq!(world.run(0, [0.0; 2]), "CompletionsReached");
-    assert_eq!(
-        (world.runs.len(), world.runs.values().max()),
-        (2000, Some(&1))
-    );
+    assert_eq!(world.run(), "CompletionsReached");
     assert_eq!(world.job["status"]["completedIndexes"], "0-1999");
     assert!(Tally::of(&world.job).parts < 150 && world.parts.is_empty());
     assert_eq!(progress(&world.job, &[], world.now).sites[0].done, 2000);
-}
-
-#[test]
-fn no_index_is_lost_or_assigned_again_with_lost_messages_and_sites() {
-    for seed in 0..20 {
-        let mut world = World::new(&json!({}));
-        assert_eq!(world.run(seed, [0.3, 0.05]), "CompletionsReached");
-        assert_eq!(world.runs.len(), 300, "seed {seed}");
-    }
 }
 
 #[test]
@@ -191,7 +145,7 @@ fn an_array_ends_by_the_rules_of_a_cluster() {
     ] {
         let mut world = World::new(&more);
         world.fails = Indexes::read(fails);
-        assert_eq!(world.run(1, [0.0; 2]), reason);
+        assert_eq!(world.run(), reason);
         assert_eq!(world.runs.len() == 300, runs_all, "{reason}");
     }
     let mut world = World::new(&json!({}));
@@ -201,7 +155,7 @@ fn an_array_ends_by_the_rules_of_a_cluster() {
         "Failed",
         "PodFailurePolicy",
     );
-    assert_eq!(world.run(1, [0.0; 2]), "PodFailurePolicy");
+    assert_eq!(world.run(), "PodFailurePolicy");
 }
 
 #[test]

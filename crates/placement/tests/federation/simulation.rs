@@ -154,6 +154,8 @@ pub struct Simulation {
     pub counts: Counts,
     /// The time in milliseconds.
     pub now: u64,
+    /// How many times as long messages take, as on overloaded nodes.
+    pub slowness: u64,
     values: Vec<Vec<f64>>,
     sites: Vec<Site>,
     apps: Vec<App>,
@@ -328,6 +330,7 @@ impl Simulation {
                 ..Counts::default()
             },
             now: 0,
+            slowness: 1,
             events: BTreeMap::new(),
             sequence: 0,
             random: Random(seed),
@@ -360,7 +363,7 @@ impl Simulation {
         } else {
             100
         };
-        let mut delay = 5 + self.random.below(most);
+        let mut delay = (5 + self.random.below(most)) * self.slowness;
         // An owner asks a site again only when its release has arrived, or is lost.
         match event {
             Event::Release { app, site, .. } => self.apps[app].released = (site, self.now + delay),
@@ -483,7 +486,7 @@ impl Simulation {
             }
             Event::Answer { app, site, answer } => self.answered(app, site, answer),
             Event::Release { app, site, stuck } => {
-                if self.apps[app].at != Some(site) {
+                if !self.sites[site].runs(&uid(app)) {
                     let now = self.time();
                     self.sites[site].release(&uid(app), &stuck, now);
                 }

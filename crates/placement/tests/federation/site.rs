@@ -97,6 +97,11 @@ impl Site {
         used.map(|(_, room)| room.cpu_millis).sum::<u64>() <= self.machines[machine]
     }
 
+    /// Whether a copy of an application has started here, and is not gone.
+    pub fn runs(&self, uid: &AppUid) -> bool {
+        self.rooms.get(uid).is_some_and(|room| room.until.is_none())
+    }
+
     fn expire(&mut self, now: Timestamp) {
         let lives = |until: Option<Timestamp>| until.is_none_or(|until| until > now);
         self.rooms.retain(|_, room| lives(room.until));
@@ -135,7 +140,11 @@ impl Site {
         self.expire(now);
         let uid = &uid;
         let until = |millis| Some(now.plus_millis(millis));
-        if let Some(room) = self.rooms.get(uid).filter(|room| room.until.is_some()) {
+        // A late request must not turn the capacity of a running copy into a promise.
+        if self.runs(uid) {
+            return Answer::Refused;
+        }
+        if let Some(room) = self.rooms.get(uid) {
             let machine = room.machine;
             let is_free = !room.waits || self.is_free(uid, machine);
             if let Some(room) = self.rooms.get_mut(uid) {

@@ -265,7 +265,7 @@ impl Trade {
         self.round = Some(round);
         // The search for a first place, or for the way home, does not end.
         let is_needed = problem.current.is_none() || bids.first().is_some_and(Bid::leads_home);
-        let may_bid = is_needed || round.is_open(&problem.policy, now);
+        let may_bid = is_needed || round.is_open(surplus / weight, &problem.policy, now);
         let mut swaps = swap_bids(problem, appraised, rise);
         // Prices change with every promise of room. Only the site has to stay the better one.
         let since = self.gains_since.filter(|since| *since <= now);

@@ -2,7 +2,7 @@
 //!
 //! Each exchange changes the prices, and so makes other exchanges possible. The least step ends
 //! such a chain, but not at a time that an operator could foresee. A round does: it begins when the
-//! application's scores change, and has a fixed length.
+//! application's scores change, and has a limited length.
 //!
 //! Large gains come first in a round. An exchange for a small gain would otherwise use up moves, and
 //! often be undone by a later one.
@@ -17,6 +17,11 @@ use krake_spec::ResolvedPolicy;
 const HOLDS: u64 = 20;
 /// The same for a round that begins because a price has fallen. It is for that gain only.
 const HOLDS_FOR_PRICE: u64 = 3;
+/// How long a full round lasts while a large gain is left. Slow nodes get through few exchanges in
+/// a round, and a gain that they have missed begins no new one.
+const HOLDS_FOR_LARGE_GAIN: u64 = 60;
+/// Such a gain, for each core. A round in a healthy federation seldom leaves one.
+const LARGE_GAIN: f64 = 0.15;
 /// What an application must gain for each core at the beginning of a round, beyond all least steps.
 const MARGIN: f64 = 0.04;
 /// The time in which that falls to 0, in multiples of `holdFor`.
@@ -65,7 +70,7 @@ impl Round {
             last.began <= now && both.all(|(before, now)| (before - now).abs() <= NEWS)
         };
         match last.filter(is_same) {
-            Some(last) if last.is_open(policy, now) => Self {
+            Some(last) if last.is_open(gain, policy, now) => Self {
                 offered: last.offered.max(gain),
                 ..last
             },
@@ -78,9 +83,13 @@ impl Round {
         }
     }
 
-    /// Whether the round lasts.
-    pub(super) fn is_open(&self, policy: &ResolvedPolicy, now: Timestamp) -> bool {
-        now.millis_since(self.began) < self.holds.saturating_mul(hold(policy))
+    /// Whether the round lasts for an application to which prices promise this gain for each core.
+    pub(super) fn is_open(&self, gain: f64, policy: &ResolvedPolicy, now: Timestamp) -> bool {
+        let holds = match self.holds == HOLDS && gain > LARGE_GAIN {
+            true => HOLDS_FOR_LARGE_GAIN,
+            false => self.holds,
+        };
+        now.millis_since(self.began) < holds.saturating_mul(hold(policy))
     }
 
     /// What an application must gain now for each core, beyond all least steps.

@@ -250,7 +250,7 @@ fn bids_end_with_the_round_and_begin_again_after_a_change() {
     // A round has 40 minutes here, and bids are two minutes apart.
     let rested = || {
         let (mut trade, mut at) = (Trade::default(), crowded(Some(0.5)));
-        let last = last_bid(&mut trade, &mut at, 100).unwrap();
+        let last = last_bid(&mut trade, &mut at, 120).unwrap();
         assert!((38..40).contains(&last) && !trade.is_bidding(), "{last}");
         (trade, at)
     };
@@ -513,7 +513,7 @@ fn a_copy_remembers_every_refuge_that_refused_and_a_refused_bid_is_none() {
 #[test]
 fn a_price_that_the_round_has_seen_does_not_begin_another() {
     let (mut trade, mut at) = (Trade::default(), crowded(Some(0.5)));
-    for (price, minutes) in [(0.5, 5), (0.35, 5), (0.5, 90)] {
+    for (price, minutes) in [(0.5, 5), (0.35, 5), (0.5, 110)] {
         at.sites = crowded(Some(price)).sites;
         last_bid(&mut trade, &mut at, minutes);
     }
@@ -522,9 +522,15 @@ fn a_price_that_the_round_has_seen_does_not_begin_another() {
 }
 
 #[test]
+fn a_round_is_three_times_as_long_while_a_large_gain_is_left() {
+    let last = last_bid(&mut Trade::default(), &mut crowded(Some(0.4)), 200).unwrap();
+    assert!((118..120).contains(&last), "{last}");
+}
+
+#[test]
 fn a_round_that_a_price_begins_is_short() {
     let (mut trade, mut at) = (Trade::default(), crowded(Some(0.5)));
-    last_bid(&mut trade, &mut at, 100);
+    last_bid(&mut trade, &mut at, 120);
     at.sites = crowded(Some(0.05)).sites;
     let last = last_bid(&mut trade, &mut at, 100).unwrap();
     assert!((4..6).contains(&last), "{last}");

@@ -101,6 +101,26 @@ fn a_crowd_with_minimum_gains_comes_to_rest() {
     }
 }
 
+/// If rounds did not last longer for large gains, these crowds would stay 6 to 7 % below the bound.
+#[test]
+fn a_crowd_catches_up_after_messages_were_slow_for_a_whole_round() {
+    let gap = |seed| {
+        let crowd = Crowd::new(seed, 5, 0.85);
+        let best = bound(&crowd);
+        let mut simulation = Simulation::new(crowd, seed, 100, 0);
+        simulation.use_min_gains();
+        simulation.slowness = 30;
+        simulation.run(4 * MINUTE);
+        simulation.slowness = 1;
+        simulation.run(12 * MINUTE);
+        let messages = simulation.counts.messages;
+        simulation.run(15 * MINUTE);
+        assert_eq!(simulation.counts.messages, messages, "all bids have ended");
+        100.0 * (1.0 - simulation.total() / best)
+    };
+    assert_near(&[20, 26, 27].map(gap), 2.5, 3.0);
+}
+
 #[test]
 fn a_crowd_at_many_sites_comes_to_rest() {
     let given = std::env::var("KRAKE_CROWD").ok();

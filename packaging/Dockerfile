@@ -7,7 +7,8 @@ COPY . .
 ENV AWS_LC_SYS_NO_JITTER_ENTROPY=0
 RUN cargo build --locked --profile production --bin krake-node --bin krakectl \
     && strip target/production/krake-node target/production/krakectl \
-    && packaging/image-root.sh target/production /image \
+    && packaging/notices.sh target/notices \
+    && packaging/image-root.sh target/production target/notices /image \
     && chown 65532:65532 /image/var/lib/krake /image/run/krake
 
 FROM scratch

@@ -33,6 +33,7 @@ done
 for need in dpkg-deb:dpkg strip:binutils objdump:binutils; do
   command -v "${need%:*}" >/dev/null || fail "${need%:*} is missing: install the package ${need#*:}"
 done
+command -v cargo >/dev/null || fail "cargo is missing: install Rust, which lists the linked crates"
 case $(uname -m) in
   x86_64) architecture=amd64 ;;
   aarch64) architecture=arm64 ;;
@@ -78,7 +79,7 @@ fill() {
     -e "s/@SIZE@/$(du -sk --apparent-size "$1/usr" | cut -f1)/" "$here/debian/$2"
 }
 
-# Starts the tree of a Debian package with its program, manual, licence and changelog.
+# Starts the tree of a Debian package with its binary, manual, licences and changelog.
 begin_package() {
   local doc=$1/usr/share/doc/$1
   mkdir -p "$1"/{DEBIAN,usr/bin} "$doc"
@@ -86,7 +87,7 @@ begin_package() {
   "bin/$1" man "$1/usr/share/man/man1" >/dev/null
   gzip -n -9 "$1"/usr/share/man/man1/*
   cp -r --no-preserve=mode "$repository"/{README.md,ARCHITECTURE.md,docs,examples} \
-    "$here/debian/copyright" "$doc"
+    "$here/debian/copyright" notices "$doc"
   fill "$1" changelog | gzip -n -9 >"$doc/changelog.gz"
   install -D -m 644 "$here/debian/lintian-overrides" "$1/usr/share/lintian/overrides/$1"
 }
@@ -122,7 +123,7 @@ archive() {
   mkdir "$name"
   ln bin/* "$name"
   cp -r --no-preserve=mode "$repository"/{LICENSE,README.md,docs,examples} \
-    "$here"/{node.toml,systemd,monitoring} "$name"
+    "$here"/{node.toml,systemd,monitoring} notices "$name"
   pack "$name" | "${gzip[@]}" >"dist/$name.tar.gz"
 }
 
@@ -137,7 +138,7 @@ blob() {
 # An OCI image layout. With manifest.json, a Docker before version 25 loads it, too.
 image() {
   local name=localhost/krake-node:$version layer config manifest
-  "$here/image-root.sh" bin root
+  "$here/image-root.sh" bin notices root
   mkdir -p image/blobs/sha256
   pack --file layer -C root --exclude=var/lib/krake --exclude=run/krake .
   pack --file own -C root --owner=65532 --group=65532 ./var/lib/krake ./run/krake
@@ -179,6 +180,7 @@ for name in krake-node krakectl krake-testnet; do
   strip -o "bin/$name" "$programs/$name"
   chmod 755 "bin/$name"
 done
+"$here/notices.sh" notices
 node_package
 client_package
 archive

@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
-# Fills the directory $2 with the files of the container image: the programs in the directory $1,
-# this machine's libraries, and Mozilla's root certificates. The image has no shell.
+# Fills the directory $3 with the files of the container image: the binaries in the directory $1,
+# their licence notices in $2, this machine's libraries, and Mozilla's root certificates. The image
+# has no shell.
 set -euo pipefail
 umask 022
-programs=$1 root=$2
+programs=$1 notices=$2 root=$3
 
 # The machine's own bundle may also have certificates that its administrator has added.
 certificates=/usr/share/ca-certificates/mozilla
@@ -18,6 +19,7 @@ for library in $(ldd "$root"/usr/bin/* | grep -o '/[^ ]* (0x' | cut -d' ' -f1 | 
   install -D "$library" "$root$library"
 done
 install -D -m 644 "$(dirname "$0")/../LICENSE" "$root/usr/share/doc/krake/copyright"
+install -D -m 644 -t "$root/usr/share/doc/krake/notices" "$notices"/*
 for licence in /usr/share/doc/{libc6,libgcc-s1,ca-certificates}/copyright; do
   [ ! -e "$licence" ] || install -D -m 644 "$licence" "$root$licence"
 done

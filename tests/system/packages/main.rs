@@ -85,6 +85,48 @@ fn the_archive_has_all_three_binaries_and_starts_the_demo_without_rust() {
 }
 
 #[test]
+fn the_packages_the_archive_and_the_image_have_the_notices_of_what_they_link() {
+    let scratch = tempfile::tempdir().unwrap();
+    let root = scratch.path();
+    let unpack = |file: &Path| stdout(Command::new("tar").arg("-xf").arg(file).current_dir(root));
+    for package in ["krake-node_", "krakectl_"] {
+        let mut dpkg = Command::new("dpkg-deb");
+        stdout(dpkg.arg("--extract").arg(released(package)).arg(root));
+    }
+    let archive = released(&format!("krake-{VERSION}-linux-"));
+    unpack(&archive);
+    unpack(&released("krake-image-"));
+    let manifest = std::fs::read(root.join("manifest.json")).unwrap();
+    let manifest: serde_json::Value = serde_json::from_slice(&manifest).unwrap();
+    unpack(&root.join(manifest[0]["Layers"][0].as_str().unwrap()));
+
+    let archive = archive.file_name().unwrap().to_str().unwrap();
+    for directory in [
+        "usr/share/doc/krake-node",
+        "usr/share/doc/krakectl",
+        "usr/share/doc/krake",
+        archive.trim_end_matches(".tar.gz"),
+    ] {
+        for (file, text) in [
+            ("crates.txt", "== tokio v"),
+            ("crates.txt", "Tokio Contributors"),
+            // This licence is that of a bundled C library.
+            ("crates.txt", "-- zstd/LICENSE"),
+            // The crates of libp2p have no licence file.
+            ("crates.txt", "Parity Technologies (UK) Ltd."),
+            ("MIT.txt", "Permission is hereby granted"),
+            ("MPL-2.0.txt", "Mozilla Public License"),
+            ("dashboard.txt", "== svelte"),
+            ("rust.html", "Rust Standard Library"),
+        ] {
+            let path = root.join(directory).join("notices").join(file);
+            let notices = std::fs::read_to_string(path).unwrap_or_default();
+            assert!(notices.contains(text), "{directory}: {file} lacks {text}");
+        }
+    }
+}
+
+#[test]
 fn without_programs_nothing_is_written() {
     let scratch = tempfile::tempdir().unwrap();
     let output = scratch.path().join("dist");

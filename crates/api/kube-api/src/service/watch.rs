@@ -83,8 +83,12 @@ impl Service {
             initial = listing.items;
         } else {
             let caught_up = missed.as_ref().map(|it| it.revision).filter(|it| *it > 0);
-            revision = caught_up.map_or_else(|| number(from.unwrap_or_default()), Ok)?;
+            let named = caught_up.map_or_else(|| number(from.unwrap_or_default()), Ok)?;
             let events = self.store.events(&target.kind, scope);
+            revision = match missed {
+                Some(_) => named,
+                None => events.seen_whole(named, (&target.kind.group, &target.kind.plural)),
+            };
             position = match events.position_after(revision) {
                 Ok(position) => position,
                 // As in Kubernetes, the watch starts and then ends with an error event. Some

@@ -108,6 +108,16 @@ struct Log {
     stalled: Option<String>,
 }
 
+impl Log {
+    fn drop_oldest(&mut self) {
+        if let Some(dropped) = self.events.pop_front() {
+            self.bytes -= dropped.size;
+            self.first += 1;
+            self.floor = self.floor.max(dropped.revision);
+        }
+    }
+}
+
 /// The result of reading from a position.
 #[derive(Debug)]
 pub enum Read {
@@ -137,18 +147,30 @@ impl EventLog {
             for event in events {
                 log.bytes += event.size;
                 log.events.push_back(event);
-                while (log.events.len() > self.room.events || log.bytes > self.room.bytes)
-                    && let Some(dropped) = log.events.pop_front()
-                {
-                    log.bytes -= dropped.size;
-                    log.first += 1;
-                    log.floor = log.floor.max(dropped.revision);
+                while log.events.len() > self.room.events || log.bytes > self.room.bytes {
+                    log.drop_oldest();
                     log.events.shrink_to(self.room.events.saturating_add(1));
                 }
             }
             log.first + log.events.len() as u64
         };
         self.newest.send_replace(end);
+    }
+
+    /// Drops the events whose revision `is_old`, down to a tenth of the room. A burst then takes no
+    /// memory permanently.
+    pub fn expire(&self, is_old: impl Fn(u64) -> bool) {
+        let mut log = self.inner.lock();
+        while log.events.len() > self.room.events / 10
+            && log
+                .events
+                .front()
+                .is_some_and(|event| is_old(event.revision))
+        {
+            log.drop_oldest();
+        }
+        let needed = 2 * log.events.len();
+        log.events.shrink_to(needed);
     }
 
     /// Promises that no more events up to this revision will be added. A watch that has read all
@@ -208,6 +230,29 @@ impl EventLog {
             .events
             .partition_point(|event| event.revision <= revision);
         Ok(log.first + seen as u64)
+    }
+
+    /// The revision after which a watch continues whose client names `revision`. A client that was cut
+    /// off among the events of one write cannot say so, and therefore gets all of them again.
+    pub fn seen_whole(&self, revision: u64, (group, plural): (&str, &str)) -> u64 {
+        let log = self.inner.lock();
+        let first = log
+            .events
+            .partition_point(|event| event.revision < revision);
+        let own = log
+            .events
+            .range(first..)
+            .take_while(|event| event.revision == revision);
+        let own = Vec::from_iter(
+            own.filter(|event| event.resource.0 == group && event.resource.1 == plural),
+        );
+        // A deletion before the last event shows an earlier revision.
+        let may_be_cut = own
+            .iter()
+            .rev()
+            .skip(1)
+            .any(|event| event.kind != EventKind::Deleted);
+        revision - u64::from(may_be_cut && revision > log.floor)
     }
 
     /// Reads up to `limit` events from a position.
@@ -334,6 +379,27 @@ mod tests {
             revision,
             size: 1,
         }
+    }
+
+    #[test]
+    fn old_events_expire_but_the_newest_stay() {
+        let log = EventLog::new(Room { events: 20, ..ROOM }, 10);
+        log.append((11..=15).map(|revision| Event {
+            size: 0,
+            ..event(revision)
+        }));
+        for (old, floor) in [(12, 12), (99, 13)] {
+            log.expire(|revision| revision <= old);
+            assert!(log.position_after(floor).is_ok() && log.position_after(floor - 1).is_err());
+        }
+    }
+
+    #[test]
+    fn a_watch_repeats_a_write_of_several_objects() {
+        let log = EventLog::new(ROOM, 10);
+        log.append([event(11), event(14), event(14)]);
+        assert_eq!([11, 14].map(|at| log.seen_whole(at, ("", "x"))), [11, 13]);
+        assert_eq!(log.seen_whole(14, ("", "other")), 14);
     }
 
     #[test]

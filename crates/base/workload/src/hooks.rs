@@ -68,7 +68,7 @@ pub fn is_deleted_after(manifest: &Value, outcome: &str) -> bool {
 }
 
 /// The manifests of an application, sorted by when they are applied.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Chart<'a> {
     /// The objects that are no hooks.
     pub plain: Vec<&'a Value>,

@@ -32,11 +32,9 @@ impl Inner {
             .lock()
             .get(&workload.uid)
             .map(|known| known.rewirings);
-        let mut chart = self.without_namesakes(workload);
-        let (named, mut turns) = (
-            chart.plain.len(),
-            self.withhold(workload, &mut chart).await?,
-        );
+        let whole = self.without_namesakes(workload);
+        let mut chart = whole.clone();
+        let mut turns = self.withhold(workload, &mut chart).await?;
         let due = Vec::from_iter(
             chart
                 .plain
@@ -52,7 +50,7 @@ impl Inner {
             }
         })?;
         // A name may have changed hands before the application was known here.
-        if self.without_namesakes(workload).plain.len() != named {
+        if self.without_namesakes(workload).plain.len() != whole.plain.len() {
             self.rewire(workload.uid);
         }
         let (mut ledger, applied) = (begun.ledger.clone(), Applied::default());
@@ -64,7 +62,7 @@ impl Inner {
                 }
             };
             let steps = async {
-                self.try_version(workload, &chart, &begun, false).await?;
+                self.try_version(workload, &whole, &begun, false).await?;
                 if ledger.exclusive {
                     leases::restart(
                         &self.cluster,
@@ -77,7 +75,7 @@ impl Inner {
                 if !self.run_hooks(workload, &chart, &mut ledger, false).await? {
                     return Ok(false);
                 }
-                self.try_version(workload, &chart, &begun, true).await?;
+                self.try_version(workload, &whole, &begun, true).await?;
                 self.apply_all(workload, &due, &ledger, &applied).await?;
                 Ok(true)
             };

@@ -19,7 +19,7 @@ use krake_model::continuity::UnreadyState;
 use krake_model::decision::Target;
 use krake_model::jobs::{JobState, JobStatus};
 use krake_model::plain::APP;
-use krake_model::{AppKey, AppUid};
+use krake_model::{AppKey, AppUid, GroupId};
 use krake_node_catalog::catalog::{as_read, put};
 use krake_node_catalog::clock::now;
 use krake_node_catalog::level;
@@ -421,6 +421,10 @@ impl Jobs {
     ) -> Option<Answer> {
         let (federation, app) = (&self.context.federation, &assignment.app);
         if let Way::Beside(cron, others) = &wish.way {
+            // After a restart, the replica may lack the quota until it has heard its leader.
+            if federation.catalog.staleness(GroupId::META).age.is_none() {
+                return Some(BEYOND_QUOTA);
+            }
             let mut stored = federation.application(app, |one| one.application().ok()?.cloned())?;
             // The status may count this run already.
             stored["status"]["daemonPods"][cron] = 0.into();

@@ -1,6 +1,7 @@
 //! Plain Jobs at five embedded sites. All times are those of the pods in the sites' clusters.
 
 mod arrays;
+mod short;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
@@ -43,6 +44,9 @@ pub struct JobOptions {
     /// jobs: the indexes of an array [default: as the row says]
     #[arg(long, value_name = "N")]
     indexes: Option<usize>,
+    /// jobs: the Jobs of the row `short`
+    #[arg(long, value_name = "N", default_value_t = 1500)]
+    short_jobs: usize,
     /// jobs: play a CSV with the columns cpu_milli, creation_time, scheduled_time and deletion_time
     #[arg(long, value_name = "FILE")]
     trace: Option<PathBuf>,
@@ -61,6 +65,8 @@ pub struct JobOptions {
 enum Row {
     /// The makespan of 200 Jobs.
     Sweep,
+    /// The rate of Jobs that end at once, and the steps for each.
+    Short,
     /// The makespan of 200 Pods.
     Pods,
     /// The makespan of 100 Jobs whose pods call each other.
@@ -147,6 +153,10 @@ impl Lab {
             Some(Row::Array | Row::ArrayLoss | Row::ArrayRate) => arrays::testnet(),
             _ => Testnet::up(&["--sites", "5"]),
         };
+        Self::of(net, Duration::from_secs(options.job_seconds)).await
+    }
+
+    async fn of(net: Testnet, time: Duration) -> Self {
         let mut machines = Vec::new();
         for site in net.sites() {
             let list: Value =
@@ -163,7 +173,7 @@ impl Lab {
             runs: Runs::record(&net),
             node: client(&net.sites()[0].api_kubeconfig).await,
             machines,
-            time: Duration::from_secs(options.job_seconds),
+            time,
             net,
         }
     }
@@ -593,7 +603,7 @@ fn read(file: &Path, options: &JobOptions) -> Vec<Traced> {
     pods
 }
 
-pub async fn run(options: &JobOptions) {
+pub async fn run(options: &JobOptions, before: Option<&Path>) {
     let trace = options.trace.as_ref().map(|file| read(file, options));
     let is_all = options.rows.is_empty() && trace.is_none();
     for row in if is_all {
@@ -601,24 +611,35 @@ pub async fn run(options: &JobOptions) {
     } else {
         &options.rows
     } {
-        let lab = Lab::new(options, Some(*row)).await;
+        let lab = async || Lab::new(options, Some(*row)).await;
         match row {
-            Row::Sweep => lab.sweep("Jobs", job).await,
-            Row::Pods => lab.sweep("Pods", pod).await,
-            Row::Gangs => lab.gangs().await,
-            Row::Regroup => lab.regroup().await,
-            Row::Array => lab.array(options.indexes.unwrap_or(2000)).await,
-            Row::ArrayLoss => lab.array_loss(options.indexes.unwrap_or(2000)).await,
-            Row::ArrayRate => lab.array_rate(options.indexes.unwrap_or(10_000)).await,
-            Row::Tied => lab.tied().await,
-            Row::Leader => lab.leader().await,
-            Row::Freed => lab.freed().await,
-            Row::Teams => lab.teams().await,
-            Row::Large => lab.large().await,
-            Row::Service => lab.service().await,
-            Row::Waiting => lab.waiting().await,
-            Row::Selector => lab.selector().await,
-            Row::Power => lab.power().await,
+            Row::Short => short::run(options.short_jobs, before).await,
+            Row::Sweep => lab().await.sweep("Jobs", job).await,
+            Row::Pods => lab().await.sweep("Pods", pod).await,
+            Row::Gangs => lab().await.gangs().await,
+            Row::Regroup => lab().await.regroup().await,
+            Row::Array => lab().await.array(options.indexes.unwrap_or(2000)).await,
+            Row::ArrayLoss => {
+                lab()
+                    .await
+                    .array_loss(options.indexes.unwrap_or(2000))
+                    .await
+            }
+            Row::ArrayRate => {
+                lab()
+                    .await
+                    .array_rate(options.indexes.unwrap_or(10_000))
+                    .await
+            }
+            Row::Tied => lab().await.tied().await,
+            Row::Leader => lab().await.leader().await,
+            Row::Freed => lab().await.freed().await,
+            Row::Teams => lab().await.teams().await,
+            Row::Large => lab().await.large().await,
+            Row::Service => lab().await.service().await,
+            Row::Waiting => lab().await.waiting().await,
+            Row::Selector => lab().await.selector().await,
+            Row::Power => lab().await.power().await,
         }
     }
     if let Some(pods) = trace {

@@ -566,7 +566,7 @@ struct Arguments {
     /// gateway: measure only this part [default: both]
     #[arg(long, value_name = "PART")]
     only: Option<gateway::Part>,
-    /// crowd, gateway, http, rest, rush: compare with the krake-node of another build
+    /// crowd, gateway, http, jobs, rest, rush: compare with the krake-node of another build
     #[arg(long, value_name = "FILE")]
     before: Option<PathBuf>,
     #[command(flatten)]
@@ -741,7 +741,7 @@ async fn main() {
             Scenario::Machine => machine::run().await,
             Scenario::Rest => rest::run(arguments.apps, before, rounds(3)).await,
             Scenario::Rush => rush::run(before).await,
-            Scenario::Jobs => jobs::run(&arguments.jobs).await,
+            Scenario::Jobs => jobs::run(&arguments.jobs, before).await,
             Scenario::Large => large::run(arguments.apps).await,
             Scenario::Plain => plain::run().await,
             Scenario::Overload => overload::run().await,

@@ -345,6 +345,7 @@ pub(crate) fn checks(
 ) -> Arc<Checks> {
     let agent = agent.clone();
     Arc::new(Checks {
+        job_counts: Default::default(),
         federation: federation.clone(),
         store: Arc::clone(store),
         registry: Arc::new(kinds()),

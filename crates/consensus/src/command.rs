@@ -71,7 +71,8 @@ pub enum Operation {
 }
 
 impl Operation {
-    pub(crate) fn key(&self) -> &str {
+    /// Its key.
+    pub fn key(&self) -> &str {
         match self {
             Self::Put { key, .. } | Self::Delete { key, .. } | Self::Check { key, .. } => key,
         }
@@ -85,7 +86,8 @@ impl Operation {
         }
     }
 
-    fn bytes(&self) -> usize {
+    /// The bytes of its key and value.
+    pub fn bytes(&self) -> usize {
         self.key().len()
             + match self {
                 Self::Put { value, .. } => value.len(),

@@ -30,9 +30,9 @@ use krake_model::keys::PLACED;
 use serde_json::Value;
 
 /// The most Jobs of a namespace, finished ones included.
-pub const JOBS_MAX: usize = 2_000;
+pub const JOBS_MAX: usize = 10_000;
 /// The most bytes that the catalog stores of them.
-pub const JOBS_BYTES_MAX: usize = 24 * 1024 * 1024;
+pub const JOBS_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// The most bytes of a Job and the objects that it uses. Its Application has a copy of them.
 pub const USED_BYTES_MAX: usize = 128 * 1024;
 

@@ -32,6 +32,7 @@ use serde_json::Value;
 
 use crate::batch::Placed;
 
+pub use self::assigned::show_selector;
 pub use self::attempts::{is_overdue, keep_deadline};
 pub use self::copies::{SiteCopy, Standing};
 pub use self::ends::NODE_LOST;

@@ -13,6 +13,8 @@ use crate::exchange::is_voluntary;
 /// How long after an assignment the status is not written, because most copies become ready within
 /// this time.
 const SETTLING: Duration = Duration::from_millis(250);
+/// Under load, a deletion that ends within this time gets no status.
+const BRIEF: Duration = Duration::from_secs(2);
 /// Commits within this time count as load. It is also the longest delay of an intermediate status.
 const WINDOW: Duration = Duration::from_secs(10);
 /// From this number of commits on, the owner is under load.
@@ -131,6 +133,7 @@ impl Load {
                 == (&after.completed_jobs, &after.failed_jobs);
         match after.phase {
             _ if is_loaded && can_wait && starts(after) => WINDOW.saturating_sub(held),
+            Some(AppPhase::Deleting) if is_loaded => BRIEF.saturating_sub(written),
             Some(AppPhase::Progressing | AppPhase::Moving) => SETTLING.saturating_sub(assigned),
             _ => Duration::ZERO,
         }

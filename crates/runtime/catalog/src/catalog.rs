@@ -1,8 +1,10 @@
 //! The catalog as the node uses it: which group holds what, and reading records.
 
+mod gathering;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use krake_consensus::{
@@ -18,6 +20,7 @@ use tracing::error;
 use crate::records::{self, Assigned, Departure, Gap, Home, Key, Leaving, Prefix};
 use crate::tasks::Tasks;
 
+pub use self::gathering::Limit;
 pub use self::watch::Watch;
 
 /// How long a request waits for a group's leader.
@@ -34,6 +37,7 @@ pub struct Catalog {
     pub shards: u16,
     /// The loops that follow it.
     pub tasks: Tasks,
+    lanes: Arc<gathering::Lanes>,
 }
 
 /// Passes calls on to the methods of [`Host`] with the same names.
@@ -158,6 +162,7 @@ impl Catalog {
             host,
             shards,
             tasks: Tasks::default(),
+            lanes: Arc::default(),
         }
     }
 

@@ -9,6 +9,7 @@ pub mod deletion;
 pub mod full_names;
 mod ignored;
 mod ingresses;
+mod job_counts;
 mod jobs;
 mod labels;
 mod metrics;
@@ -174,6 +175,8 @@ impl Write<'_> {
     }
 }
 
+pub use self::job_counts::JobCounts;
+
 /// Finds the backends that have the claims that an application only names.
 pub type FindClaims = dyn Fn(AppKey, Claims) -> BoxFuture<'static, Vec<Target>> + Send + Sync;
 
@@ -189,6 +192,8 @@ pub struct Checks {
     pub defaults: Defaults,
     /// Asks the sites for claims.
     pub find_claims: Box<FindClaims>,
+    /// The Jobs of the namespaces that have just got one.
+    pub job_counts: JobCounts,
 }
 
 impl Checks {
@@ -317,7 +322,14 @@ impl Checks {
         }
         match write.class() {
             Application if is_dry => forbid(self.store.quotas.refusal(&write.app(), write.object)),
-            Plain | Custom => plain_limits::check(self.catalog(), &self.store.quotas, write).await,
+            Plain | Custom => {
+                plain_limits::check(
+                    self.catalog(),
+                    (&self.store.quotas, &self.job_counts),
+                    write,
+                )
+                .await
+            }
             Definition => self.definition_limits(write.object),
             Access => self.access_limits(write),
             Application | Namespace | Site | Metric | PlacementDefaults | Volume | ReadOnly => {

@@ -12,7 +12,7 @@ use krake_model::decision::Outcome;
 use krake_model::jobs::JobKind;
 use krake_model::phase::Phase;
 use krake_model::{AppKey, AppView, GroupId, NodeId, Revision, Viewed as _, plain};
-use krake_node_catalog::catalog::{self, Catalog, put};
+use krake_node_catalog::catalog::{self, Catalog, Limit, put};
 use krake_node_catalog::clock::now;
 use krake_node_catalog::controller::{self, Queue, Reconciler, Requeue};
 use krake_node_catalog::custom;
@@ -223,7 +223,7 @@ impl Reconciler for Reflector {
                     continue;
                 }
                 true => catalog.submit(group, command).await,
-                false => catalog.propose(group, command).await,
+                false => catalog.gather(group, Limit::WithReserve, command).await,
             };
             match written {
                 Ok(_) | Err(ProposeError::Full { .. }) => {}
@@ -302,7 +302,18 @@ impl Reflector {
             }
         }
         let key = records::placement_key(app);
-        let placement = self.catalog.read(&key.view::<Placement>());
+        // The decision about a Job matters only while it has no site, or a site refuses it.
+        let runs = |copy: &SiteCopy<'_>| {
+            let mut reported = copy.objects.into_iter().flat_map(BTreeMap::values);
+            copy.state != CopyState::Unknown && reported.all(|one| one.refusal.is_none())
+        };
+        let is_settled = app.is_job()
+            && !status.no_site_admits
+            && copies.iter().any(|copy| copy.standing == Standing::Counts)
+            && copies.iter().all(runs);
+        let placement = (!is_settled)
+            .then(|| self.catalog.read(&key.view::<Placement>()))
+            .flatten();
         let decision = placement.and_then(|(placement, _)| placement.status.decision);
         let decision = decision.filter(|one| metadata.generation == Some(one.generation));
         let refused = objects
@@ -339,6 +350,7 @@ impl Reflector {
             // It is no problem that a Job waits for its turn.
             let open = objects.first().filter(|job| !has_ended(job));
             let barred = match decision.is_some() && metadata.deletion_timestamp.is_none() {
+                _ if is_settled && job.is_some() => None,
                 true => job.zip(reason).filter(|_| status.no_site_admits),
                 false => open.and_then(|job| Some((job, why_barred(&self.catalog, app, job)?))),
             };

@@ -14,6 +14,7 @@ pub mod sealed;
 #[cfg(test)]
 mod tests;
 
+use krake_node_catalog::catalog::Limit;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
@@ -611,8 +612,23 @@ impl CatalogStore {
             operations.extend(fit.history.clone());
             operations.extend(permit.iter().map(|permit| permit.fence.clone()));
             match (
-                self.propose(group, &name, operations, fit.uses_reserve)
-                    .await,
+                match (writer, fit.uses_reserve) {
+                    (Writer::Client, _) => {
+                        self.propose(group, &name, operations, fit.uses_reserve)
+                            .await
+                    }
+                    (Writer::Composer, uses_reserve) => {
+                        let limit = if uses_reserve {
+                            Limit::WithReserve
+                        } else {
+                            Limit::OfUsers
+                        };
+                        self.catalog
+                            .gather(group, limit, operations)
+                            .await
+                            .map(|it| it.revision)
+                    }
+                },
                 permit,
             ) {
                 (Ok(revision), _) => {

@@ -12,7 +12,7 @@ use krake_model::decision::Outcome;
 use krake_model::keys::{FINALIZER, KEEP_VOLUMES};
 use krake_model::several::{Coordination, SlotNumber, SlotRecord};
 use krake_model::{AppKey, DecisionRecord, Epoch, Revision, Viewed as _};
-use krake_node_catalog::catalog::{Catalog, as_read, put};
+use krake_node_catalog::catalog::{Catalog, Limit, as_read, put};
 use krake_node_catalog::clock::now;
 use krake_node_catalog::kinds::event;
 use krake_node_catalog::kinds::views::Placement;
@@ -46,7 +46,11 @@ pub(super) type Later = String;
 impl Owner {
     async fn propose(&self, app: &AppKey, operations: Vec<Operation>) -> Result<Revision, Later> {
         let group = self.catalog().group_of(app);
-        match self.catalog().propose(group, operations).await {
+        match self
+            .catalog()
+            .gather(group, Limit::WithReserve, operations)
+            .await
+        {
             Ok(committed) => Ok(committed.revision),
             Err(ProposeError::Conflict { key, .. }) => Err(format!("{key} changed meanwhile")),
             Err(error) => Err(error.to_string()),

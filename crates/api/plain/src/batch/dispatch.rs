@@ -123,6 +123,8 @@ pub struct Child {
     pub is_deleted: bool,
     /// Whether it has a site.
     pub is_placed: bool,
+    /// Whether its status names a copy.
+    pub shows_copy: bool,
     /// Whether its owner has found no site with capacity for it.
     pub is_turned_down: bool,
     /// Whether no site can ever run it.
@@ -167,6 +169,7 @@ impl Child {
             job: job.and_then(origin).unwrap_or_default().0.to_owned(),
             is_deleted: application.view().is_deleted(),
             is_placed: application.app_view().active().next().is_some(),
+            shows_copy: application.app_view().active().next().is_some(),
             is_turned_down: application
                 .view()
                 .conditions()

@@ -15,16 +15,26 @@ use super::{annotate, kind, remove};
 pub(super) fn show(object: &mut Value, seen: &Seen<'_>, all: &[Value]) {
     let mut live = seen.live.iter();
     let found = live.find(|one| one.spec.is_object() && is_current(one, object));
-    // A site's own selector has the UID of its Job, which changes with a move.
-    let labels = json!({"batch.kubernetes.io/job-name": object["metadata"]["name"]});
-    let of_job = json!({"selector": {"matchLabels": labels}});
-    let (spec, keys): (_, &[&str]) = match (kind(object), found.map(|report| &report.spec)) {
-        ("Job", _) => (&of_job, &["selector"]),
-        ("Service", Some(spec)) => (spec, &["clusterIP", "clusterIPs"]),
-        ("PersistentVolumeClaim", Some(spec)) => (spec, &["volumeName"]),
-        (_, Some(spec)) => return follow_scaler(object, &spec["replicas"], all),
-        (_, None) => return,
-    };
+    match (kind(object), found.map(|report| &report.spec)) {
+        ("Job", _) => show_selector(object),
+        ("Service", Some(spec)) => show_keys(object, spec, &["clusterIP", "clusterIPs"]),
+        ("PersistentVolumeClaim", Some(spec)) => show_keys(object, spec, &["volumeName"]),
+        (_, Some(spec)) => follow_scaler(object, &spec["replicas"], all),
+        (_, None) => {}
+    }
+}
+
+/// Gives a Job its selector. That of a site has the UID of the Job there, which changes with a move.
+pub fn show_selector(job: &mut Value) {
+    let labels = json!({"batch.kubernetes.io/job-name": job["metadata"]["name"]});
+    show_keys(
+        job,
+        &json!({"selector": {"matchLabels": labels}}),
+        &["selector"],
+    );
+}
+
+fn show_keys(object: &mut Value, spec: &Value, keys: &[&str]) {
     let (before, mut noted) = (assigned(object), json!({}));
     for key in keys {
         let own = object["spec"].get(key);

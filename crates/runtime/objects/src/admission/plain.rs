@@ -199,6 +199,9 @@ impl Checks {
             sealed
                 .unwrap_or_else(|| choice::first(write.object))
                 .note(write.object);
+            if write.is_job() && !is_sealed {
+                krake_plain::reflect::show_selector(write.object);
+            }
         }
     }
 

@@ -23,7 +23,7 @@ use krake_workload::shipped::{has_ended, origin};
 use krake_workload::title;
 use serde_json::{Value, json};
 
-use super::{Mode, Write};
+use super::{JobCounts, Mode, Write};
 use crate::admission::contents;
 use crate::plain::jobs;
 use crate::quota::Quotas;
@@ -31,18 +31,15 @@ use crate::store::read_error;
 use crate::stored;
 
 /// Why a Job is beyond the limits for all Jobs of its namespace, or could never start.
-fn job_refusal(catalog: &Catalog, quotas: &Quotas, write: &Write<'_>, key: &str) -> Option<String> {
+fn job_refusal(
+    catalog: &Catalog,
+    (quotas, counts): (&Quotas, &JobCounts),
+    write: &Write<'_>,
+    key: &str,
+) -> Option<String> {
     let namespace = write.namespace();
-    let (mut entries, own) = (
-        jobs::entries(catalog, namespace),
-        write.object.to_string().len(),
-    );
-    entries.retain(|(key, entry)| {
-        (jobs::kind_of(key) == Some(JobKind::Job) || jobs::placed(key, entry).is_some())
-            && !stored::is_part(entry)
-    });
-    let others = entries.iter().filter(|(other, _)| other != key);
-    let bytes = own + others.map(|(_, entry)| entry.value.len()).sum::<usize>();
+    let own = write.object.to_string().len();
+    let (count, bytes) = counts.with(catalog, namespace, key, own);
     let grows = write
         .old
         .is_none_or(|old| shares::grows(Some(old), write.object));
@@ -54,7 +51,7 @@ fn job_refusal(catalog: &Catalog, quotas: &Quotas, write: &Write<'_>, key: &str)
             "delete some (kubectl delete jobs -n {namespace} --field-selector status.succeeded=1), set ttlSecondsAfterFinished, or use another namespace"
         ),
     };
-    if write.old.is_none() && entries.len() >= JOBS_MAX {
+    if write.old.is_none() && count > JOBS_MAX {
         return Some(format!(
             "a namespace has at most {JOBS_MAX} Jobs, finished ones included: {advice}"
         ));
@@ -84,7 +81,7 @@ fn job_refusal(catalog: &Catalog, quotas: &Quotas, write: &Write<'_>, key: &str)
 /// Refuses an object with which its namespace would grow beyond a limit.
 pub(super) async fn check(
     catalog: &Catalog,
-    quotas: &Quotas,
+    (quotas, counts): (&Quotas, &JobCounts),
     write: &Write<'_>,
 ) -> Result<(), ApiError> {
     let (kind, object) = (write.kind, &*write.object);
@@ -111,7 +108,7 @@ pub(super) async fn check(
         .flatten();
     let placed = Placed::of(object).or_else(|| jobs::placed(&key, entry.as_ref()?));
     if let Some(placed) = placed.filter(|_| write.has_end()) {
-        job_refusal(catalog, quotas, write, &key).map_or(Ok(()), refuse)?;
+        job_refusal(catalog, (quotas, counts), write, &key).map_or(Ok(()), refuse)?;
         // Such a Job waits until its namespace has the capacity for it.
         if placed.is_apart() || write.old.is_none() {
             return Ok(());

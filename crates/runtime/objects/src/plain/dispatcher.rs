@@ -15,7 +15,7 @@ use krake_model::{AppKey, GroupId, Revision, Viewed as _};
 use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::clock::now;
 use krake_node_catalog::controller::{self, Queue, Reconciler, Requeue};
-use krake_node_catalog::records::{self, APPLICATIONS, OBJECTS, RecordError};
+use krake_node_catalog::records::{self, APPLICATIONS, ASSIGN, OBJECTS, RecordError};
 use krake_node_catalog::{frozen, shares};
 use krake_node_federation::federation::Federation;
 use krake_plain::batch::barred::Barred;
@@ -119,7 +119,7 @@ fn last_part(key: &str) -> &str {
 impl Reconciler for Dispatcher {
     type Key = String;
     const NAME: &str = "dispatcher";
-    const PREFIXES: &[&str] = &[OBJECTS, APPLICATIONS];
+    const PREFIXES: &[&str] = &[OBJECTS, APPLICATIONS, ASSIGN];
     const AT_ONCE: usize = 16;
 
     fn queue(&self) -> &Queue<Self::Key> {
@@ -151,7 +151,7 @@ impl Reconciler for Dispatcher {
             let (key, (namespace, name)) = (&change.key, records::object_names(&change.key));
             let is_application = key.starts_with(APPLICATIONS);
             let mut versions = change.entry.iter().chain(&change.previous);
-            if is_application && name.starts_with(JOB_PREFIX)
+            if (is_application || key.starts_with(ASSIGN)) && name.starts_with(JOB_PREFIX)
                 || versions.any(|entry| is_dispatched(jobs::placed(key, entry)))
                 || (is_application && name == APP || key.starts_with(OBJECTS))
                     && self.known.lock().contains_key(&namespace)
@@ -207,6 +207,15 @@ impl Dispatcher {
             list("applications", JOB_PREFIX),
             |one, _| Child::of(one),
         )?;
+        // A busy owner holds back the first status, and the next Jobs must not wait for that.
+        for (key, (_, child)) in known
+            .children
+            .iter_mut()
+            .filter(|(_, (_, one))| !one.shows_copy)
+        {
+            child.is_placed =
+                !jobs::is_unassigned(catalog, &AppKey::new(namespace, last_part(key)));
+        }
         refresh(
             &mut known.jobs,
             jobs::entries(catalog, namespace),

@@ -90,8 +90,10 @@ impl Loaded {
         let assign = assign
             .inspect_err(|error| warn!(%app, error, "the application stays as it is"))
             .ok()?;
-        self.placement = placement;
-        self.app.decision = self.placement().status.decision;
+        if revision(placement.as_ref()) != revision(self.placement.as_ref()) {
+            self.placement = placement;
+            self.app.decision = self.placement().status.decision;
+        }
         self.assign = assign.as_ref().map(|(_, entry)| entry.clone());
         self.app.assign = assign.map(|(assign, entry)| (assign, entry.epoch()));
         Some(self)
@@ -253,9 +255,12 @@ pub(super) fn load(
             && before.holders == holders
             && Arc::ptr_eq(&before.definitions, &definitions)
     };
-    if let Some(before) = before.filter(is_unchanged) {
-        return before.read_rest(federation, group);
-    }
+    // Most writes of an Application leave its Placement as it is.
+    let (placement, decision) = match before {
+        Some(before) if is_unchanged(&before) => return before.read_rest(federation, group),
+        Some(before) => (before.placement, before.app.decision),
+        None => (None, None),
+    };
     let object: Value = catalog::parse(&key, &entry)?;
     let (spec, unread) = spec_of(&object);
     // No site is chosen for the plain objects of a namespace before the composer knows their pods.
@@ -276,13 +281,14 @@ pub(super) fn load(
             .insert(0, Constraint::Unsupported(unsupported(&error)));
     }
     krake_node_catalog::sealed::confine(&mut policy, holders.clone());
-    let app = read(federation, app, &object, &spec, (policy, needs))?;
+    let mut app = read(federation, app, &object, &spec, (policy, needs))?;
+    app.decision = decision;
     let is_released = app.deleting && !object.view().has_finalizer(FINALIZER);
     Loaded {
         app,
         entry,
         assign: None,
-        placement: None,
+        placement,
         several: None,
         is_released,
         definitions,

@@ -42,6 +42,8 @@ use crate::ledger::Offer;
 
 /// The shortest pause after an error that is not temporary.
 const FAILED_PAUSE: Duration = Duration::from_secs(5);
+/// The pause in which the changes of a Job and its pods gather. A start causes several of them.
+const JOB_PAUSE: Duration = Duration::from_millis(100);
 /// The pause between two reconciliations of an application that is being released or sealed.
 const RELEASE_PAUSE: Duration = Duration::from_secs(1);
 
@@ -120,7 +122,12 @@ impl Reconciler for Copies {
     async fn reconcile(&self, app: &AppKey) -> anyhow::Result<Requeue> {
         let pause = self.sync(app).await;
         self.holder.renew_marks(&app.namespace);
-        Ok(pause.into())
+        let rest = if app.is_job() {
+            JOB_PAUSE
+        } else {
+            Duration::ZERO
+        };
+        Ok(Requeue { after: pause, rest })
     }
 }
 

@@ -20,6 +20,8 @@ pub(crate) struct View {
     used: BTreeMap<String, Resources>,
     /// The objects in each namespace.
     inside: BTreeMap<String, BTreeSet<Key>>,
+    /// The pods without a node.
+    unscheduled: BTreeSet<Key>,
 }
 
 impl View {
@@ -44,6 +46,11 @@ impl View {
             let used = self.used.entry(node.to_owned()).or_insert(Resources::ZERO);
             *used = used.saturating_add(&requests);
         }
+        if *resource == super::object::resource("", "pods")
+            && text(&object, "/spec/nodeName").is_empty()
+        {
+            self.unscheduled.insert(key.clone());
+        }
         self.objects.insert(key, object);
     }
 
@@ -53,6 +60,7 @@ impl View {
             return;
         };
         self.by_uid.remove(uid(&object));
+        self.unscheduled.remove(key);
         for owner in list(&object, "/metadata/ownerReferences") {
             let owner = text(owner, "/uid");
             if let Some(keys) = self.dependents.get_mut(owner) {
@@ -163,10 +171,7 @@ impl View {
 
     /// The pods without a node.
     pub(crate) fn unscheduled(&self) -> Vec<Key> {
-        self.all(&resource("", "pods"))
-            .filter(|(_, pod)| text(pod, "/spec/nodeName").is_empty())
-            .map(|(key, _)| key.clone())
-            .collect()
+        self.unscheduled.iter().cloned().collect()
     }
 
     /// The services that select a pod.

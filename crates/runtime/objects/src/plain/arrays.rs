@@ -176,7 +176,8 @@ impl Arrays<'_> {
         let (has_to_wait, has_site) = (child.is_some(), child.is_some_and(|it| it.is_placed));
         let is_at_rest = |(_, job): &(Stored, Value)| {
             let stops = job["spec"]["suspend"] == true || array::is_stopping(job);
-            !stops || !has_site || array::is_stopped(job)
+            Placed::of(job) == Some(Placed::Alone)
+                && (!stops || !has_site || array::is_stopped(job))
         };
         let Some((stored, job)) = self.stored(name)?.filter(is_at_rest) else {
             return Ok(false);

@@ -1,7 +1,7 @@
 //! Gives Jobs that are placed by themselves their Applications, at the leader of their shard.
 //! [`krake_plain::batch::dispatch`] decides which.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -74,6 +74,9 @@ struct Dispatcher {
     store: Arc<CatalogStore>,
     defaults: Defaults,
     known: Mutex<BTreeMap<String, Known>>,
+    /// The keys of the Jobs that have changed since a namespace was read. A namespace without an entry
+    /// is read whole.
+    changed: Mutex<BTreeMap<String, BTreeSet<String>>>,
     queue: Queue<String>,
 }
 
@@ -84,6 +87,7 @@ pub(super) fn start(federation: &Federation, store: &Arc<CatalogStore>, defaults
         store: Arc::clone(store),
         defaults,
         known: Mutex::default(),
+        changed: Mutex::default(),
         queue: Queue::default(),
     };
     controller::start(&federation.catalog, &Arc::new(dispatcher));
@@ -96,6 +100,15 @@ fn refresh<T>(
     read: impl Fn(&Value, &Entry) -> T,
 ) -> Result<(), RecordError> {
     known.retain(|key, _| entries.binary_search_by(|one| one.0.cmp(key)).is_ok());
+    add(known, entries, read)
+}
+
+/// Reads the entries that are new to `known`.
+fn add<T>(
+    known: &mut Read<T>,
+    entries: Vec<(String, Entry)>,
+    read: impl Fn(&Value, &Entry) -> T,
+) -> Result<(), RecordError> {
     for (key, entry) in entries {
         if known
             .get(&key)
@@ -127,6 +140,7 @@ impl Reconciler for Dispatcher {
     }
 
     fn resync(&self, groups: &[GroupId]) {
+        self.changed.lock().clear();
         let catalog = self.catalog();
         for group in groups.iter().filter(|group| catalog.leads(**group)) {
             for prefix in JobKind::ONCE.map(|kind| records::kind_prefix(kind.plural())) {
@@ -149,6 +163,9 @@ impl Reconciler for Dispatcher {
         let is_led = self.catalog().leads(batch.group);
         for change in batch.changes.iter().filter(|_| is_led) {
             let (key, (namespace, name)) = (&change.key, records::object_names(&change.key));
+            if let Some(changed) = self.changed.lock().get_mut(&namespace) {
+                changed.extend(jobs::kind_of(key).map(|_| key.clone()));
+            }
             let is_application = key.starts_with(APPLICATIONS);
             let mut versions = change.entry.iter().chain(&change.previous);
             if (is_application || key.starts_with(ASSIGN)) && name.starts_with(JOB_PREFIX)
@@ -172,6 +189,9 @@ impl Reconciler for Dispatcher {
         let mut jobs = known.jobs.values().filter_map(|(_, job)| job.as_ref());
         let is_open = !known.children.is_empty()
             || jobs.any(|(_, job)| !job.is_over || job.role == Role::Part);
+        if !is_open || done.is_err() {
+            self.changed.lock().remove(namespace);
+        }
         match is_open {
             true => self.known.lock().insert(namespace.clone(), known),
             false => self.known.lock().remove(namespace),
@@ -216,14 +236,28 @@ impl Dispatcher {
             child.is_placed =
                 !jobs::is_unassigned(catalog, &AppKey::new(namespace, last_part(key)));
         }
-        refresh(
-            &mut known.jobs,
-            jobs::entries(catalog, namespace),
-            |job, entry| {
-                let view = JobView::job(job).filter(|_| is_dispatched(Placed::of(job)))?;
-                Some((view.label(), Job::of(job, entry.created.number())))
-            },
-        )?;
+        let read = |job: &Value, entry: &Entry| {
+            let view = JobView::job(job).filter(|_| is_dispatched(Placed::of(job)))?;
+            Some((view.label(), Job::of(job, entry.created.number())))
+        };
+        let changed = self
+            .changed
+            .lock()
+            .insert(namespace.to_owned(), BTreeSet::new());
+        match changed.filter(|_| !known.jobs.is_empty()) {
+            None => refresh(&mut known.jobs, jobs::entries(catalog, namespace), read)?,
+            Some(keys) => {
+                for key in keys {
+                    known.jobs.remove(&key);
+                    let entry = catalog.get(catalog.group_of(&app), &key);
+                    add(
+                        &mut known.jobs,
+                        Vec::from_iter(entry.map(|entry| (key, entry))),
+                        read,
+                    )?;
+                }
+            }
+        }
         let mut own = list("applications", APP);
         own.retain(|(key, _)| last_part(key) == APP);
         refresh(&mut known.policy, own, |one, _| {

@@ -503,6 +503,9 @@ impl Mirror {
                 .flatten()
                 .map(|it| stem(it.view().name()).to_owned()),
         );
+        if stems.is_empty() && !is_whole {
+            return;
+        }
         let has = |name: &str| is_whole || stems.contains(stem(name));
         before.retain(|object| has(object.view().name()));
         let mut stored = BTreeMap::<String, Named>::new();

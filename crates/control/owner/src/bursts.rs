@@ -186,6 +186,15 @@ mod tests {
         let delay = |change, now| load.delay(change, ages, at(now)).as_secs();
         assert_eq!(delay((&new, &starting), 1), 9);
         assert_eq!(delay((&new, &starting), 10), 0);
+        let deleting = status(AppPhase::Deleting);
+        let brief = |written| {
+            load.delay(
+                (&running, &deleting),
+                (ages.0, Duration::from_secs(written)),
+                at(1),
+            )
+        };
+        assert_eq!([1, 2].map(brief), [1, 0].map(Duration::from_secs));
         for change in [(&new, &running), (&running, &starting), (&new, &with_data)] {
             assert_eq!(delay(change, 1), 0);
         }

@@ -540,6 +540,38 @@ mod tests {
         assert_eq!(names(|app| app.name == "told"), ["told"]);
     }
 
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn commands_of_a_burst_share_entries_and_fail_one_by_one() {
+        let directory = tempfile::tempdir().unwrap();
+        let catalog = alone(directory.path()).await.catalog;
+        let group = GroupId::of_shard(0);
+        let write = |number: usize| {
+            // Each tenth expects a key that does not exist.
+            let expect = match number % 10 {
+                0 => Expect::Revision(Revision::from_number(1)),
+                _ => Expect::Absent,
+            };
+            let command = vec![put(format!("kv/{number}"), "1".into(), expect)];
+            catalog.gather(
+                group,
+                krake_node_catalog::catalog::Limit::WithReserve,
+                command,
+            )
+        };
+        let results = futures::future::join_all((0..200).map(write)).await;
+        for (number, result) in results.iter().enumerate() {
+            let stored = catalog.get(group, &format!("kv/{number}"));
+            assert_eq!(result.is_ok(), number % 10 != 0, "{number}: {result:?}");
+            assert_eq!(
+                stored.map(|it| it.modified),
+                result.as_ref().ok().map(|it| it.revision)
+            );
+        }
+        let entries =
+            std::collections::BTreeSet::from_iter(results.iter().flatten().map(|it| it.index));
+        assert!(entries.len() < 90, "{entries:?}");
+    }
+
     /// Writes the application `shop`, and loads it.
     async fn stored(federation: &Federation, object: &Value) -> Loaded {
         let catalog = &federation.catalog;

@@ -459,7 +459,7 @@ impl Lab {
         let spent = each(|pid| processor(&[pid]));
         sleep(IDLE_TIME).await;
         println!(
-            "| 10,000 waiting Jobs in five namespaces, busiest node: % of a core (goal: 15); KiB for each (goal: 20) | {:.1}; {:.1} |",
+            "| 10,000 waiting Jobs in five namespaces, busiest node: % of a core (goal: 15); KiB for each (goal: 10) | {:.1}; {:.1} |",
             100.0 * most(each(|pid| processor(&[pid])), spent) / IDLE_TIME.as_secs_f64(),
             most(each(private), memory) * 1024.0 / 10_000.0,
         );

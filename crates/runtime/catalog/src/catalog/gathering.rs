@@ -135,3 +135,33 @@ impl Catalog {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use krake_consensus::Expect;
+
+    use super::*;
+    use crate::catalog::put;
+
+    fn command(keys: &[&str], bytes: usize) -> Waiting {
+        let write = |key: &&str| put(*key, vec![0; bytes].into(), Expect::Any);
+        (keys.iter().map(write).collect(), oneshot::channel().0)
+    }
+
+    #[test]
+    fn an_entry_has_each_key_once_and_a_limited_size() {
+        let mut waiting = vec![
+            command(&["a", "b"], 1),
+            command(&["b"], 1),
+            command(&["c"], BYTES_MAX),
+            command(&["d"], 1),
+        ];
+        let mut next = || {
+            let all = take_entry(&mut waiting)
+                .into_iter()
+                .flat_map(|(operations, _)| operations);
+            String::from_iter(all.map(|one| one.key().to_owned()))
+        };
+        assert_eq!([next(), next(), next()], ["abd", "b", "c"]);
+    }
+}

@@ -34,9 +34,16 @@ pub enum Limit {
 type Lane = (GroupId, Limit);
 type Waiting = (Vec<Operation>, oneshot::Sender<Proposed>);
 
-/// For each lane: when its recent entries are paid off, and the commands that wait.
 #[derive(Debug, Default)]
-pub(super) struct Lanes(Mutex<BTreeMap<Lane, (Option<Instant>, Vec<Waiting>)>>);
+struct Pace {
+    /// When the lane will have spent a [`GAP`] on each of its recent entries.
+    paid: Option<Instant>,
+    waiting: Vec<Waiting>,
+}
+
+/// The pace of each lane.
+#[derive(Debug, Default)]
+pub(super) struct Lanes(Mutex<BTreeMap<Lane, Pace>>);
 
 /// Takes the first command, and those that fit into one entry with it.
 fn take_entry(waiting: &mut Vec<Waiting>) -> Vec<Waiting> {
@@ -69,7 +76,7 @@ impl Catalog {
         let (lane, now) = ((group, limit), Instant::now());
         let sent = {
             let mut lanes = self.lanes.0.lock();
-            let (paid, waiting) = lanes.entry(lane).or_default();
+            let Pace { paid, waiting } = lanes.entry(lane).or_default();
             let due = paid.map_or(now, |paid| paid.max(now)) + GAP;
             if waiting.is_empty() && due <= now + GAP * BURST {
                 *paid = Some(due);
@@ -100,7 +107,7 @@ impl Catalog {
 
     async fn flush(self, lane: Lane) {
         tokio::time::sleep(GAP).await;
-        let mut waiting = std::mem::take(&mut self.lanes.0.lock().entry(lane).or_default().1);
+        let mut waiting = std::mem::take(&mut self.lanes.0.lock().entry(lane).or_default().waiting);
         let entries =
             std::iter::from_fn(|| (!waiting.is_empty()).then(|| take_entry(&mut waiting)));
         futures::future::join_all(entries.map(|entry| self.commit(lane, entry))).await;

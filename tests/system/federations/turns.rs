@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use krake_tests::apps::{app, ctl, ctl_with, node, says, until};
+use krake_tests::apps::{app, ctl, ctl_with, node, runs_only_at, says, until};
 use krake_tests::jobs::{Runs, job, most_at_once, pod, tied, widened};
 use krake_tests::{Testnet, succeeded, wait_for};
 use serde_json::{Value, json};
@@ -125,8 +125,28 @@ fn all_kinds_of_work_in_a_later_revision_wait_for_their_turn() {
     assert_eq!(runs.all().len(), 3);
     site.delete(&["jobs", "filler", "-n", "lab"]);
     runs.until(4, SOON, |run| run.has_succeeded);
-    until(net, "batch", "has no Job left", |app| {
-        app["status"]["phase"] == "Running" && app["status"]["jobs"].is_null()
+    until(net, "batch", "has succeeded", |app| {
+        app["status"]["health"]["phase"] == "Succeeded"
     });
     assert_eq!((runs.all().len(), most_at_once(&runs.all())), (6, 2));
+}
+
+#[test]
+fn an_application_whose_pod_has_succeeded_does_not_move_for_a_better_score() {
+    let net = &Testnet::small(&["--sites=2", "--set=defaults.overlap=1s"]);
+    let runs = Runs::record(net);
+    let once = [pod("default", "once", 100, Duration::from_secs(1))];
+    for one in [application("once", &once), app("web", "10m", "carbon")] {
+        succeeded(&node(net).apply(&one));
+    }
+    until(net, "once", "has succeeded", |app| {
+        app["status"]["health"]["phase"] == "Succeeded"
+    });
+    // The service shows that the owners have had the time for a move.
+    for (bad, good) in [("stockholm", "dresden"), ("dresden", "stockholm")] {
+        net.run(&["chaos", "metric", bad, "carbon=900"]);
+        net.run(&["chaos", "metric", good, "carbon=10"]);
+        runs_only_at(net, "web", good);
+    }
+    assert_eq!(runs.all().len(), 1);
 }

@@ -39,6 +39,9 @@ pub struct Needs {
     pub has_jobs: bool,
     /// Whether it has such a Job, and nothing that keeps running.
     pub has_only_jobs: bool,
+    /// The digests of the Pods of an Application that do not always restart. Empty if something else
+    /// keeps running.
+    pub last_pods: BTreeSet<String>,
     /// What each Job and Pod needs, by its digest. The first entry stands for all other manifests.
     /// Empty without Jobs and Pods.
     pub runs: Vec<(String, Self)>,
@@ -168,6 +171,10 @@ pub fn needs_of(manifests: &[Value]) -> Result<Needs, Vec<(String, String)>> {
     };
     needs.has_jobs = manifests.iter().any(|one| JobView::job(one).is_some());
     needs.has_only_jobs = needs.has_jobs && manifests.iter().all(comes_to_rest);
+    let others = manifests.iter().filter(|one| !comes_to_rest(one));
+    if others.clone().all(|one| JobView::in_queue(one).is_some()) {
+        needs.last_pods = others.map(digest).collect();
+    }
     let mut errors = Vec::new();
     let own = defined_kinds(manifests);
     needs

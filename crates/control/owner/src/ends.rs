@@ -45,6 +45,13 @@ pub(crate) fn failed(app: &StoredApp, memory: &Memory) -> BTreeSet<String> {
     others.chain(plain.map(|job| job.digest.clone())).collect()
 }
 
+/// Whether nothing runs in a ready copy with these needs. A Pod of an Application is also ready while
+/// it runs.
+pub(crate) fn rests_when_ready(app: &StoredApp, memory: &Memory, needs: &Needs) -> bool {
+    runs_once(needs)
+        || !needs.last_pods.is_empty() && needs.last_pods.is_subset(&continuity::ended(app, memory))
+}
+
 /// The digests of the Jobs and Pods that a new copy leaves out.
 pub fn left_out(app: &StoredApp, memory: &Memory) -> BTreeSet<String> {
     let continues = app.order.is_none() && transfers::is_guarded(app) && !volumes::has_word(app);

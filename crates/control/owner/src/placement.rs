@@ -10,7 +10,7 @@ use krake_model::decision::{Basis, Filter, Rejection, Target, Trigger};
 use krake_placement::appraisal::best_site;
 use krake_placement::decide::{Problem, SiteState, decide};
 use krake_spec::ResolvedPolicy;
-use krake_workload::jobs::runs_once;
+
 use krake_workload::needs::Needs;
 
 use crate::classify::classify;
@@ -277,7 +277,7 @@ pub(crate) fn unrestricted(
             (was_ready || report.state == ReportedState::Ready) && (is_newest || !is_lost)
         }
     };
-    let has_ended = is_over && runs_once(needs);
+    let has_ended = is_over && crate::ends::rests_when_ready(app, memory, needs);
     let is_ready = reported.is_some_and(|report| report.state == ReportedState::Ready);
     let jobs_done = is_newest && (was_ready || is_ready);
     // After the loss of its site, a small start is better than none.

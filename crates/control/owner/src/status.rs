@@ -696,7 +696,10 @@ fn what_is_left(copies: &[Shown<'_>]) -> String {
 /// not answer later.
 fn has_ended(app: &StoredApp, memory: &Memory, copy: &CopyStatus) -> bool {
     let ended = copy.state == CopyState::Ready || memory.copies.was_ready == Some(copy.epoch);
-    app.is_newest() && runs_once(&app.needs) && ended && !is_suspended(app)
+    app.is_newest()
+        && ended
+        && crate::ends::rests_when_ready(app, memory, &app.needs)
+        && !is_suspended(app)
 }
 
 fn is_suspended(app: &StoredApp) -> bool {

@@ -71,7 +71,8 @@ impl Wish {
 /// The Job that a CronJob has created under this name.
 fn run_of(cron: &Value, name: &str) -> Value {
     json!({"apiVersion": "batch/v1", "kind": "Job", "spec": cron["spec"]["jobTemplate"]["spec"],
-        "metadata": {"name": name, "annotations": cron["metadata"]["annotations"]}})
+        "metadata": {"name": name, "annotations": cron["metadata"]["annotations"],
+            "labels": cron["spec"]["jobTemplate"]["metadata"]["labels"]}})
 }
 
 /// Whether a run has begun by itself beside an older one of its CronJob.
@@ -180,6 +181,14 @@ mod tests {
 
     use super::*;
     use crate::testing::{ready, records, run};
+
+    #[test]
+    fn a_run_that_is_suspended_for_kueue_wants_its_pods() {
+        let cron = json!({"spec": {"jobTemplate": {"metadata": {"labels": {krake_workload::jobs::QUEUE_NAME: "lab"}},
+            "spec": {"suspend": true, "parallelism": 2, "template": {"spec": {}}}}}});
+        let wish = Wish::new("a", run_of(&cron, "a"), Way::Free, Timestamp::default());
+        assert_eq!(wish.wants, 2);
+    }
 
     #[test]
     fn one_run_of_a_cron_job_is_counted_and_each_further_one_needs_its_turn() {

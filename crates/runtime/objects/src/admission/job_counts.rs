@@ -14,20 +14,17 @@ use crate::stored;
 /// For how long a count of Jobs is continued with this node's own writes.
 const COUNT_TIME: Duration = Duration::from_secs(1);
 
-/// The recent counts of Jobs and of their bytes, by namespace. Counting thousands of Jobs for each
+/// A number of Jobs, and their bytes.
+type Counts = (usize, usize);
+
+/// The recent counts of Jobs, by namespace. Counting thousands of Jobs for each
 /// new one would take longer than its write.
 #[derive(Debug, Default)]
-pub struct JobCounts(Mutex<BTreeMap<String, (Instant, (usize, usize))>>);
+pub struct JobCounts(Mutex<BTreeMap<String, (Instant, Counts)>>);
 
 impl JobCounts {
     /// The counts with the Job at `key`, which gets `own` bytes. Within the limits, they may be too high.
-    pub(super) fn with(
-        &self,
-        catalog: &Catalog,
-        namespace: &str,
-        key: &str,
-        own: usize,
-    ) -> (usize, usize) {
+    pub(super) fn with(&self, catalog: &Catalog, namespace: &str, key: &str, own: usize) -> Counts {
         if let Some((at, (count, bytes))) = self.0.lock().get_mut(namespace) {
             (*count, *bytes) = (*count + 1, *bytes + own);
             if at.elapsed() < COUNT_TIME && *count <= JOBS_MAX && *bytes <= JOBS_BYTES_MAX {

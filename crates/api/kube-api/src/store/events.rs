@@ -108,16 +108,6 @@ struct Log {
     stalled: Option<String>,
 }
 
-impl Log {
-    fn drop_oldest(&mut self) {
-        if let Some(dropped) = self.events.pop_front() {
-            self.bytes -= dropped.size;
-            self.first += 1;
-            self.floor = self.floor.max(dropped.revision);
-        }
-    }
-}
-
 /// The result of reading from a position.
 #[derive(Debug)]
 pub enum Read {
@@ -147,30 +137,18 @@ impl EventLog {
             for event in events {
                 log.bytes += event.size;
                 log.events.push_back(event);
-                while log.events.len() > self.room.events || log.bytes > self.room.bytes {
-                    log.drop_oldest();
+                while (log.events.len() > self.room.events || log.bytes > self.room.bytes)
+                    && let Some(dropped) = log.events.pop_front()
+                {
+                    log.bytes -= dropped.size;
+                    log.first += 1;
+                    log.floor = log.floor.max(dropped.revision);
                     log.events.shrink_to(self.room.events.saturating_add(1));
                 }
             }
             log.first + log.events.len() as u64
         };
         self.newest.send_replace(end);
-    }
-
-    /// Drops the events whose revision `is_old`, down to a tenth of the room. A burst then takes no
-    /// memory permanently.
-    pub fn expire(&self, is_old: impl Fn(u64) -> bool) {
-        let mut log = self.inner.lock();
-        while log.events.len() > self.room.events / 10
-            && log
-                .events
-                .front()
-                .is_some_and(|event| is_old(event.revision))
-        {
-            log.drop_oldest();
-        }
-        let needed = 2 * log.events.len();
-        log.events.shrink_to(needed);
     }
 
     /// Promises that no more events up to this revision will be added. A watch that has read all
@@ -378,19 +356,6 @@ mod tests {
             previous: None,
             revision,
             size: 1,
-        }
-    }
-
-    #[test]
-    fn old_events_expire_but_the_newest_stay() {
-        let log = EventLog::new(Room { events: 20, ..ROOM }, 10);
-        log.append((11..=15).map(|revision| Event {
-            size: 0,
-            ..event(revision)
-        }));
-        for (old, floor) in [(12, 12), (99, 13)] {
-            log.expire(|revision| revision <= old);
-            assert!(log.position_after(floor).is_ok() && log.position_after(floor - 1).is_err());
         }
     }
 

@@ -30,9 +30,6 @@ const CLOSE_PAUSE: Duration = Duration::from_secs(1);
 /// With more members times groups than this, stamps are closed less often.
 const ASKED_MAX: usize = 1_000;
 
-/// For how long the events of shards are kept if there are many. Kubernetes promises 75 s.
-const EVENTS_KEPT_MS: u64 = 240_000;
-
 /// How often the node checks whether it hears the leaders of groups that are watched alone.
 const JUDGE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -349,10 +346,7 @@ pub(super) async fn follow(store: Weak<CatalogStore>, mut batches: Watch) {
             () = wanted.notified() => {}
             _ = judge.tick() => {
                 let Some(store) = store.upgrade() else { return };
-                let now = krake_node_catalog::clock::now();
-                catalog.expire_changes(now);
-                let is_old = |at| now.millis_since(Revision::from_number(at).timestamp()) > EVENTS_KEPT_MS;
-                store.events_of_shards().chain([&store.events]).for_each(|log| log.expire(is_old));
+                catalog.expire_changes(krake_node_catalog::clock::now());
                 store.judge_groups(&mut unheard);
                 // A watch wakes this loop before it counts as one, so it may have been missed.
                 if next.is_some() {

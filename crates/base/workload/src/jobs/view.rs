@@ -478,7 +478,9 @@ mod tests {
                     let view = JobView::of(object).unwrap();
                     assert_eq!(view.suspension(), suspend.then_some(written));
                     let in_cluster = JobView::live(view.kind, object).suspension();
-                    assert_eq!(in_cluster, suspend.then_some(live));
+                    // The site holds a run for Kueue without that field.
+                    let is_held = suspend || (written, live) == (Kueue, Site);
+                    assert_eq!(in_cluster, is_held.then_some(live));
                     let pods = if suspend && written == User { 0 } else { 3 };
                     assert_eq!(view.width(), pods);
                 }

@@ -199,7 +199,8 @@ impl Checks {
             sealed
                 .unwrap_or_else(|| choice::first(write.object))
                 .note(write.object);
-            if write.is_job() && !is_sealed {
+            // An adoption applies the result of a dry run to a Job that has another selector.
+            if write.is_job() && !is_sealed && write.mode == super::Mode::Store {
                 krake_plain::reflect::show_selector(write.object);
             }
         }

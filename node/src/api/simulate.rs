@@ -72,10 +72,7 @@ impl Visible {
     /// The size of a copy that needs this much.
     fn share(&self, needs: &Resources) -> Size {
         let part = needs.pods as f64 / self.app.needs.resources.pods.max(1) as f64;
-        Size {
-            gpus: self.size.gpus * part,
-            ..Size::of(needs, &[])
-        }
+        self.size.part(needs, part)
     }
 
     /// Where each copy runs, its size, and what becomes of it.
@@ -92,12 +89,12 @@ impl Visible {
             return self
                 .targets()
                 .into_iter()
-                .map(|at| (Some(at.clone()), self.size, fate(at)))
+                .map(|at| (Some(at.clone()), self.size.clone(), fate(at)))
                 .collect();
         }
         let Some(slots) = &self.slots else {
             let from = self.app.active().map(|copy| copy.target.clone());
-            return vec![(from, self.size, supposed.decide(&self.app))];
+            return vec![(from, self.size.clone(), supposed.decide(&self.app))];
         };
         let fates = supposed.decide_slots(&self.app, slots).into_iter();
         fates

@@ -306,6 +306,16 @@ export interface DecisionSummary {
   reason: string;
 }
 
+/** The requested devices of one resource and model, times their hours. */
+export interface DeviceHours {
+  /** The hours. */
+  hours: number;
+  /** The model, if the labels of the machines name one. */
+  model: string | null;
+  /** The resource, such as `nvidia.com/gpu`. */
+  resource: string;
+}
+
 /**
  * The epoch of a committed placement: incarnation, term and index, compared in that order.
  *
@@ -366,9 +376,11 @@ export interface Figures {
   baselines: Baselines;
   /** The requested cores of the scheduled pods, times their hours. */
   coreHours: number;
+  /** The same for each device, also for those GPUs. */
+  deviceHours?: DeviceHours[];
   /** The same for GiB of memory. */
   gibHours: number;
-  /** The same for GPUs. */
+  /** The same for whole GPUs. */
   gpuHours: number;
   /** Application-hours that were accounted. */
   hours: number;
@@ -428,9 +440,11 @@ export interface Group {
   baselines: Baselines;
   /** The requested cores of the scheduled pods, times their hours. */
   coreHours: number;
+  /** The same for each device, also for those GPUs. */
+  deviceHours?: DeviceHours[];
   /** The same for GiB of memory. */
   gibHours: number;
-  /** The same for GPUs. */
+  /** The same for whole GPUs. */
   gpuHours: number;
   /** Application-hours that were accounted. */
   hours: number;
@@ -669,9 +683,11 @@ export interface Point {
   baselines: Baselines;
   /** The requested cores of the scheduled pods, times their hours. */
   coreHours: number;
+  /** The same for each device, also for those GPUs. */
+  deviceHours?: DeviceHours[];
   /** The same for GiB of memory. */
   gibHours: number;
-  /** The same for GPUs. */
+  /** The same for whole GPUs. */
   gpuHours: number;
   /** Application-hours that were accounted. */
   hours: number;
@@ -1042,7 +1058,7 @@ export interface Watts {
   core: number;
   /** For one GiB of memory. */
   gib: number;
-  /** For one GPU. */
+  /** For one GPU. A MIG slice draws its share of this. */
   gpu: number;
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use krake_savings::{Amounts, By, Report};
+use krake_savings::{Amounts, By, Figures, Report};
 
 use super::args::duration;
 use super::decision::now;
@@ -115,15 +115,34 @@ fn amount(number: Option<f64>, unit: &str) -> String {
     }
 }
 
-fn groups(report: &Report) -> String {
-    let by = match report.by {
+const fn heading(by: By) -> &'static str {
+    match by {
         By::App => "APP",
         By::Namespace => "NAMESPACE",
         By::Site => "SITE",
-    };
+    }
+}
+
+fn rows(report: &Report) -> impl Iterator<Item = (&str, &Figures)> {
     let rows = report.groups.iter().map(|one| (&*one.name, &one.figures));
-    let rows = rows.chain([("total", &report.total)]);
-    let mut table = Table::of(rows).column(by, |(name, _)| name);
+    rows.chain([("total", &report.total)])
+}
+
+fn devices(report: &Report) -> String {
+    let rows =
+        rows(report).flat_map(|(name, all)| all.device_hours.iter().map(move |one| (name, one)));
+    Table::of(rows)
+        .column(heading(report.by), |(name, _)| name)
+        .column("DEVICE", |(_, one)| &one.resource)
+        .column("MODEL", |(_, one)| {
+            one.model.as_deref().unwrap_or("<unknown>")
+        })
+        .column("HOURS", |(_, one)| rounded(one.hours))
+        .to_string()
+}
+
+fn groups(report: &Report) -> String {
+    let mut table = Table::of(rows(report)).column(heading(report.by), |(name, _)| name);
     for (heading, unit, value) in QUANTITIES {
         table = table.column(heading, |(_, figures)| amount(value(&figures.actual), unit));
     }
@@ -246,7 +265,9 @@ pub fn table(report: &Report) -> String {
         (!report.too_small.is_empty()).then_some(BEST),
     )
     .to_string();
-    let mut parts = vec![title, groups(report), saved];
+    let mut parts = vec![title, groups(report)];
+    parts.extend((!total.device_hours.is_empty()).then(|| devices(report)));
+    parts.push(saved);
     parts.extend((total.moves > 0).then(|| moves(report)));
     parts.push(notes(report));
     let parts: Vec<&str> = parts.iter().map(|part| part.trim_end()).collect();

@@ -1,5 +1,6 @@
 //! What the pods of applications have used.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use krake_model::{AppKey, AppUid, Resources, Timestamp};
@@ -19,6 +20,8 @@ pub struct PodTime {
     pub requests: Resources,
     /// Its devices, such as `nvidia.com/gpu`.
     pub devices: Vec<(Arc<str>, u64)>,
+    /// The models of those devices for which its machine names one.
+    pub models: BTreeMap<Arc<str>, Arc<str>>,
     /// When it was scheduled.
     pub from: Timestamp,
     /// When it ended.

@@ -211,7 +211,7 @@ impl Played {
         for task in &mut tasks {
             self.submit(task, grid, accounts);
             let mut waiting = std::mem::take(&mut task.waiting);
-            waiting.retain(|window| !self.start(task.size, window, grid, accounts));
+            waiting.retain(|window| !self.start(task.size.clone(), window, grid, accounts));
             task.waiting = waiting;
         }
         self.tasks = tasks;
@@ -262,12 +262,7 @@ impl Played {
         grid.shift(None, Some(&target), &needs);
         let part = needs.pods as f64 / self.app.needs.resources.pods.max(1) as f64;
         let part = part.min(1.0);
-        let size = Size {
-            cores: self.steady.cores * part,
-            gib: self.steady.gib * part,
-            gpus: self.steady.gpus * part,
-        };
-        let run = self.run(&target, size, now, grid);
+        let run = self.run(&target, self.steady.times(part), now, grid);
         accounts.runs.push(Run {
             slot,
             first: first.unwrap_or(run.first.clone()),
@@ -395,7 +390,7 @@ impl Played {
                 uid: AppUid::new(Uuid::from_u64_pair(1, accounts.runs.len() as u64)),
                 to: Some(end.min(next).as_millis()),
                 waited: job.last.delay(),
-                ..self.run(&job.target, job.size, now, grid)
+                ..self.run(&job.target, job.size.clone(), now, grid)
             });
         }
         end > next

@@ -40,7 +40,7 @@ fn account_a_day() -> Changes {
             size: Size {
                 cores: 1.0,
                 gib: 1.0,
-                gpus: 0.0,
+                ..Size::default()
             },
             from: now,
             to: None,

@@ -31,7 +31,7 @@ const PAUSE_MAX: i64 = 60_000;
 const OUTAGE_MAX: i64 = 3_600_000;
 
 /// A pod at the backend, or all machines of an application.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Pod {
     /// Identifies it from one sample to the next.
     pub id: u64,
@@ -102,7 +102,7 @@ struct Open {
 impl Open {
     fn new(run: Run, stamp: Option<u64>, until: i64) -> Self {
         Self {
-            present: run.size,
+            present: run.size.clone(),
             until: until.max(run.from),
             run,
             stamp,
@@ -114,21 +114,20 @@ impl Open {
     fn add(&mut self, used: &Used<'_>) {
         let (run, before) = (&mut self.run, self.until);
         self.until = before.max(used.span.1);
-        let is_same = |one: Size, other: Size| {
-            let differences = one.plus(other, -1.0);
-            [differences.cores, differences.gib, differences.gpus]
-                .iter()
-                .all(|one| one.abs() < 1e-6)
-        };
         let is_steady = run.to.is_none()
             && used
                 .present
-                .is_some_and(|present| is_same(present, run.size))
+                .as_ref()
+                .is_some_and(|present| present.is_near(&run.size))
             && (self.until == before
-                || is_same(used.sum.times(1.0 / (self.until - before) as f64), run.size));
-        self.present = used.present.unwrap_or_default();
+                || used
+                    .sum
+                    .times(1.0 / (self.until - before) as f64)
+                    .is_near(&run.size));
+        self.present = used.present.clone().unwrap_or_default();
         if !is_steady {
-            let sum = used.sum.plus(run.size, (before - run.from) as f64);
+            let mut sum = used.sum.clone();
+            sum.add(&run.size, (before - run.from) as f64);
             run.size = sum.times(1.0 / (self.until - run.from).max(1) as f64);
             run.to = used.present.is_none().then_some(self.until);
             (self.has_varied, self.is_saved) = (true, false);
@@ -139,7 +138,7 @@ impl Open {
     fn renew(&mut self) -> Run {
         let next = Run {
             from: self.until,
-            size: self.present,
+            size: self.present.clone(),
             continues: true,
             failover: false,
             ..self.run.clone()
@@ -180,7 +179,7 @@ impl Book {
             place: place.to_owned(),
             start: 0,
             hour,
-            watts,
+            watts: watts.clone(),
             spans: Vec::new(),
             outages: Vec::new(),
             metrics: BTreeMap::new(),
@@ -301,10 +300,10 @@ impl Book {
                 span: (from, to),
                 present: None,
             });
-            used.sum = used.sum.plus(pod.size, (to - from) as f64);
+            used.sum.add(&pod.size, (to - from) as f64);
             used.span = (used.span.0.min(from), used.span.1.max(to));
             if pod.to.is_none() {
-                used.present = Some(used.present.unwrap_or_default().plus(pod.size, 1.0));
+                used.present.get_or_insert_default().add(&pod.size, 1.0);
             }
         }
         all
@@ -344,7 +343,7 @@ impl Book {
             place: self.day.place.clone(),
             from: used.span.0,
             to: None,
-            size: used.present.unwrap_or_default(),
+            size: used.present.clone().unwrap_or_default(),
             allowed: resident.allowed,
             first: resident.first.unwrap_or_else(|| self.day.place.clone()),
             continues: resident.has_left,

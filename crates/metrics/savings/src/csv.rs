@@ -1,7 +1,7 @@
 //! A report as CSV (RFC 4180), with one row for each group.
 
 use crate::report::{By, Group, Report};
-use crate::tally::{Amounts, Figures};
+use crate::tally::{Amounts, DeviceHours, Figures};
 
 /// A part of a heading, and how the value is read.
 type Named<From, To> = (&'static str, fn(&From) -> To);
@@ -29,7 +29,7 @@ const COUNTS: &[Named<Figures, f64>] = &[
     ("moves", |it| it.moves as f64),
 ];
 
-/// The last columns.
+/// The last columns but those of devices.
 const USAGE: &[Named<Figures, f64>] = &[
     ("core_hours", |it| it.core_hours),
     ("gib_hours", |it| it.gib_hours),
@@ -97,6 +97,17 @@ impl Report {
         for (heading, count) in USAGE {
             column(heading, &|group| number(Some(count(&group.figures))));
         }
+        for name in self.total.device_hours.iter().map(DeviceHours::name) {
+            let value = |group: &Group| {
+                let own = group
+                    .figures
+                    .device_hours
+                    .iter()
+                    .find(|one| one.name() == name);
+                number(Some(own.map_or(0.0, |one| one.hours)))
+            };
+            column(&text(&format!("{name} hours")), &value);
+        }
         lines.iter().map(|line| line.join(",") + "\r\n").collect()
     }
 }
@@ -113,7 +124,8 @@ mod tests {
         let group = json!({"name": "default/shop", "actual": amounts(1),
             "baselines": {"average": amounts(4), "first": amounts(7), "best": amounts(10)},
             "hours": 13, "hoursWithoutData": 14, "hoursWithoutCarbon": 15, "hoursWithoutPrice": 16,
-            "moves": 17, "withoutWaiting": amounts(18), "coreHours": 21, "gibHours": 22, "gpuHours": 23});
+            "moves": 17, "withoutWaiting": amounts(18), "coreHours": 21, "gibHours": 22, "gpuHours": 23,
+            "deviceHours": [{"resource": "nvidia.com/gpu", "model": "NVIDIA-L4", "hours": 24}]});
         let report = json!({"since": "2026-03-01T00:00:00Z", "until": "2026-03-02T00:00:00Z",
             "hourSeconds": 3600, "by": "app", "total": group, "groups": [group], "series": [],
             "moves": [], "failures": [], "stays": [], "waitsFor": []});
@@ -146,6 +158,7 @@ mod tests {
             ("core_hours", "21"),
             ("gib_hours", "22"),
             ("gpu_hours", "23"),
+            ("nvidia.com/gpu (NVIDIA-L4) hours", "24"),
         ];
         let (headings, values): (Vec<_>, Vec<_>) = columns.into_iter().unzip();
         let (headings, values) = (headings.join(","), values.join(","));

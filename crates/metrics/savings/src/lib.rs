@@ -20,4 +20,4 @@ pub use history::{Failure, History, Period, SiteHistory};
 pub use power::{Size, Watts};
 pub use records::{Day, HOURS_KEPT, Hour, Run, site_of};
 pub use report::{By, Group, Move, Point, Question, Report, Stay};
-pub use tally::{Amounts, Baselines, Figures};
+pub use tally::{Amounts, Baselines, DeviceHours, Figures};

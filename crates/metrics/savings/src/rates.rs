@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use crate::history::{History, Place};
-use crate::power::Size;
+use crate::power::{Load, Size, Watts};
 use crate::records::Span;
 
 /// The number of quantities. Arrays of this length have energy, carbon and cost, in this order.
@@ -12,13 +12,13 @@ pub(crate) const QUANTITIES: usize = 3;
 /// The most averages that are remembered. Each has the size of one place's rates.
 const AVERAGES_MAX: usize = 64;
 
-/// The amount of one quantity for a core, a GiB and a GPU.
+/// The amount of one quantity for each part of a [`Load`].
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Rate([f64; 3]);
+pub(crate) struct Rate([f64; 4]);
 
 impl Rate {
-    pub(crate) fn of(self, size: &Size) -> f64 {
-        self.0[0] * size.cores + self.0[1] * size.gib + self.0[2] * size.gpus
+    pub(crate) fn of(self, load: &Load) -> f64 {
+        self.0[0] * load[0] + self.0[1] * load[1] + self.0[2] * load[2] + self.0[3] * load[3]
     }
 
     fn times(self, factor: f64) -> Self {
@@ -49,13 +49,18 @@ pub(crate) struct PlaceRates {
     pub(crate) hourly: Vec<[Option<Rate>; QUANTITIES]>,
     /// The sums of all hours before each one, so that a sum over any time takes two looks.
     before: Vec<[Sum; QUANTITIES]>,
+    /// The watts of each day, by its first hour.
+    watts: BTreeMap<usize, Watts>,
 }
 
 impl PlaceRates {
     fn new(history: &History, place: &Place, hours: usize) -> Self {
         let mut hourly = vec![[None; QUANTITIES]; hours];
+        let mut of_days = BTreeMap::new();
         for day in &place.days {
-            let watts = Rate([day.watts.core, day.watts.gib, day.watts.gpu]);
+            let watts = Rate([day.watts.core, day.watts.gib, day.watts.gpu, 1.0]);
+            let first = history.hours_of(day).next();
+            of_days.extend(first.map(|(at, _)| (at, day.watts.clone())));
             for (at, index) in history.hours_of(day) {
                 let value = |metric: &str| *day.metrics.get(metric)?.get(index)?;
                 let energy = value("pue").map(|pue| watts.times(pue / 1000.0));
@@ -71,18 +76,28 @@ impl PlaceRates {
         Self {
             before: before.collect(),
             hourly,
+            watts: of_days,
         }
     }
 
+    /// A size at this place in an hour. A device with its own watts draws those at any baseline.
+    pub(crate) fn load(&self, size: &Size, at: usize) -> Load {
+        let day = (!size.devices.is_empty()).then(|| self.watts.range(..=at).next_back());
+        day.flatten()
+            .map_or([size.cores, size.gib, size.gpus, 0.0], |(_, watts)| {
+                watts.load(size)
+            })
+    }
+
     /// The amount of a quantity over a span, and the number of its hours that have a value.
-    pub(crate) fn over(&self, history: &History, span: Span, size: &Size, of: usize) -> (f64, f64) {
+    pub(crate) fn over(&self, history: &History, span: Span, load: &Load, of: usize) -> (f64, f64) {
         let up_to = |time: i64| {
             let hours = history.hour.count((history.window.0, time));
             let at = (hours as usize).min(self.hourly.len() - 1);
             self.before[at][of].plus(self.hourly[at][of], hours - at as f64)
         };
         let (start, end) = (up_to(span.0), up_to(span.1));
-        (end.0.of(size) - start.0.of(size), end.1 - start.1)
+        (end.0.of(load) - start.0.of(load), end.1 - start.1)
     }
 }
 

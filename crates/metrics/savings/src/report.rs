@@ -132,8 +132,8 @@ struct Elsewhere<'a> {
     best: [Option<&'a PlaceRates>; QUANTITIES],
 }
 
-/// A time at which a size comes (1) or goes (-1).
-type Change = (i64, i8, Size);
+/// A time at which cores and GiB come (1) or go (-1).
+type Change = (i64, i8, [f64; 2]);
 
 struct Sums<'a> {
     history: &'a History,
@@ -184,8 +184,9 @@ impl<'a> Sums<'a> {
         let history = self.history;
         self.add(piece, |at, share| {
             let earlier = history.earlier(piece.span, at, piece.run.waited);
+            let load = here.load(&piece.run.size, at);
             let amounts = std::array::from_fn(|of| {
-                let rate = here.hourly[at][of]?.of(&piece.run.size);
+                let rate = here.hourly[at][of]?.of(&load);
                 let actual = rate * share;
                 let Some(elsewhere) = elsewhere else {
                     return Some([actual, 0.0, 0.0, 0.0, actual]);
@@ -194,7 +195,7 @@ impl<'a> Sums<'a> {
                 let with = |hourly: Option<&Hourly>| {
                     let part = |(at, share): (usize, f64)| {
                         let other = hourly.and_then(|hourly| hourly[at][of]);
-                        other.map_or(rate, |other| other.of(&piece.run.size)) * share
+                        other.map_or(rate, |other| other.of(&load)) * share
                     };
                     part(earlier[0]) + part(earlier[1])
                 };
@@ -224,10 +225,15 @@ impl<'a> Sums<'a> {
             let mut runs = pieces.iter().map(|piece| piece.run);
             runs.all(|run| admits(run.allowed.as_deref(), name))
         });
+        let loads = Vec::from_iter(pieces.iter().filter_map(|piece| {
+            let here = self.rates.places.get(piece.run.place.as_str())?;
+            let (at, _) = self.history.hours(piece.span).next()?;
+            Some((piece.span, here.load(&piece.run.size, at)))
+        }));
         let sums = places.map(|(name, place)| {
-            let over =
-                |piece: &Piece<'_>| place.over(self.history, piece.span, &piece.run.size, of);
-            let parts = pieces.iter().map(over);
+            let parts = loads
+                .iter()
+                .map(|(span, load)| place.over(self.history, *span, load, of));
             let (amount, hours) = parts.fold((0.0, 0.0), |all, one| (all.0 + one.0, all.1 + one.1));
             (*name, amount / hours, hours)
         });
@@ -247,7 +253,7 @@ impl<'a> Sums<'a> {
         let names: [_; QUANTITIES] = std::array::from_fn(|of| self.best(&pieces.single, of));
         let best = names.map(|name| self.rates.places.get(name?));
         for piece in &pieces.single {
-            let (size, (from, to)) = (piece.run.size, piece.span);
+            let (size, (from, to)) = ([piece.run.size.cores, piece.run.size.gib], piece.span);
             // The first quantity, energy, is not what sites are chosen for.
             for (of, name) in names.into_iter().enumerate().skip(1) {
                 let changes = name.map(|name| self.at_best.entry((of, name)).or_default());
@@ -288,10 +294,11 @@ impl<'a> Sums<'a> {
                 continue;
             };
             changes.sort_by_key(|(time, sign, _)| (*time, *sign));
-            let mut sum = Size::default();
+            let (mut cores, mut gib) = (0.0, 0.0);
             for (_, sign, size) in changes {
-                sum = sum.plus(*size, f64::from(*sign));
-                if sum.cores > capacity.cores + 1e-6 || sum.gib > capacity.gib + 1e-6 {
+                cores += size[0] * f64::from(*sign);
+                gib += size[1] * f64::from(*sign);
+                if cores > capacity.cores + 1e-6 || gib > capacity.gib + 1e-6 {
                     names.insert(*name);
                 }
             }

@@ -29,8 +29,27 @@ pub struct Baselines {
     pub best: Amounts,
 }
 
+/// The requested devices of one resource and model, times their hours.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct DeviceHours {
+    /// The resource, such as `nvidia.com/gpu`.
+    pub resource: String,
+    /// The model, if the labels of the machines name one.
+    pub model: Option<String>,
+    /// The hours.
+    pub hours: f64,
+}
+
+impl DeviceHours {
+    /// Its resource with its model.
+    pub fn name(&self) -> String {
+        let model = self.model.as_ref().map(|model| format!(" ({model})"));
+        self.resource.clone() + &model.unwrap_or_default()
+    }
+}
+
 /// The figures of some applications over some time.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Figures {
     /// What they used.
@@ -56,15 +75,18 @@ pub struct Figures {
     /// The same for GiB of memory.
     #[serde(default)]
     pub gib_hours: f64,
-    /// The same for GPUs.
+    /// The same for whole GPUs.
     #[serde(default)]
     pub gpu_hours: f64,
+    /// The same for each device, also for those GPUs.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub device_hours: Vec<DeviceHours>,
 }
 
 /// The actual amount of one quantity, its three baselines, and the amount without waiting.
 pub(crate) type Compared = [f64; 5];
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Tally {
     pub(crate) amounts: [Option<Compared>; QUANTITIES],
     /// Accounted hours without a value for each quantity.
@@ -88,7 +110,7 @@ impl Tally {
         self.hours += other.hours;
         self.missing += other.missing;
         self.moves += other.moves;
-        self.usage = self.usage.plus(other.usage, 1.0);
+        self.usage.add(&other.usage, 1.0);
     }
 
     /// `is_accounted` says whether any site accounted in this time. Only then is it known that no
@@ -107,6 +129,14 @@ impl Tally {
                 cost: of(2),
             }
         };
+        let devices = self
+            .usage
+            .each_device()
+            .map(|(resource, model, hours)| DeviceHours {
+                resource: resource.to_owned(),
+                model: model.map(str::to_owned),
+                hours,
+            });
         Figures {
             actual: amounts(0),
             baselines: Baselines {
@@ -123,6 +153,7 @@ impl Tally {
             core_hours: self.usage.cores,
             gib_hours: self.usage.gib,
             gpu_hours: self.usage.gpus,
+            device_hours: devices.filter(|one| one.hours > 0.0).collect(),
         }
     }
 }

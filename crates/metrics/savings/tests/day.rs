@@ -94,7 +94,7 @@ impl Stored {
                     Size {
                         cores: 3.0,
                         gib: 99.0,
-                        gpus: 0.0,
+                        ..Size::default()
                     },
                 )
             }),
@@ -135,7 +135,7 @@ fn play(script: &Script) -> Stored {
                     size: Size {
                         cores,
                         gib: 4.0,
-                        gpus: 0.0,
+                        ..Size::default()
                     },
                     from: if (script.is_down)(site, at) {
                         START
@@ -404,7 +404,7 @@ fn an_ended_pod_that_is_listed_again_counts_once() {
         to: Some(START + 9000),
     };
     for step in 0..50 {
-        let pods = Vec::from_iter([1, 2, 40].contains(&step).then_some(pod));
+        let pods = Vec::from_iter([1, 2, 40].contains(&step).then(|| pod.clone()));
         let describe = |_: &Pod| (AppKey::new("lab", "objects"), Resident::default());
         book.sample(START + 15_000 * step, &BTreeMap::new(), &pods, describe);
     }

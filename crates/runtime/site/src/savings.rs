@@ -30,7 +30,7 @@ pub fn start(
         federation: federation.clone(),
         agent: agent.clone(),
         defaults,
-        watts: config.watts,
+        watts: config.watts.clone(),
         hour,
     };
     tasks.spawn("savings::accountant", accountant.run());

@@ -87,9 +87,9 @@ impl Levers {
     fn watts_of(&self, manifests: &[Value], needs: Option<&Resources>) -> f64 {
         let whole = needs_of(manifests).unwrap_or_default().resources;
         let needs = needs.unwrap_or(&whole);
-        let mut size = Size::of(needs, manifests);
-        size.gpus *= (needs.pods as f64 / whole.pods.max(1) as f64).min(1.0);
-        self.watts.watts(&size)
+        let share = (needs.pods as f64 / whole.pods.max(1) as f64).min(1.0);
+        self.watts
+            .watts(&Size::of(needs, manifests).part(needs, share))
     }
 
     /// The mean watts of the pods of manifests.
@@ -125,7 +125,7 @@ impl Power {
             .iter()
             .filter(|_| levers.is_set() && !before.is_set())
         {
-            self.measure_with(backend, levers.watts).await;
+            self.measure_with(backend, &levers.watts).await;
         }
         let is_new = before != levers;
         *self.levers.lock() = levers;
@@ -136,11 +136,11 @@ impl Power {
     pub(super) async fn measure(&self, backend: &SiteBackend) {
         let levers = self.levers.lock().clone();
         if levers.is_set() {
-            self.measure_with(backend, levers.watts).await;
+            self.measure_with(backend, &levers.watts).await;
         }
     }
 
-    async fn measure_with(&self, backend: &SiteBackend, watts: Watts) {
+    async fn measure_with(&self, backend: &SiteBackend, watts: &Watts) {
         let Ok(pods) = self.pod_times(backend).await else {
             return;
         };
@@ -158,7 +158,7 @@ impl Power {
                 watts: 0.0,
                 until: before.get(&pod.uid).map_or_else(until, |known| known.until),
             });
-            draw.watts += watts.watts(&Size::of_pod(&pod.requests, &pod.devices));
+            draw.watts += watts.watts(&Size::of_pod(&pod.requests, &pod.devices, &pod.models));
         }
         self.drawn.lock().insert(backend.name.clone(), drawn);
         self.note_jobs(backend, &pods, watts);
@@ -189,6 +189,7 @@ impl Power {
                     });
                 (report != Some((ReportedState::Failed, 0))).then_some(())?;
                 Some(PodTime {
+                    models: BTreeMap::new(),
                     id: assigned.uid.as_uuid().as_u64_pair().1,
                     uid: Some(assigned.uid),
                     job: None,

@@ -17,7 +17,7 @@ impl Reporter {
         let noted = data.power_limit();
         let noted = noted.map(|(present, future)| Schedule { present, future });
         self.agent.power.restore(Levers {
-            watts,
+            watts: watts.clone(),
             may_limit: self.power.limit.is_some(),
             limit: noted.clone().filter(|_| self.power.limit.is_some()),
             wanted: None,
@@ -45,7 +45,7 @@ impl Reporter {
             let name = self.power.limit.as_deref();
             let limit = name.and_then(|name| schedule(name).or_else(|| noted.clone()));
             let levers = Levers {
-                watts,
+                watts: watts.clone(),
                 may_limit: name.is_some(),
                 limit: limit.clone(),
                 wanted: self.power.wanted.as_deref().and_then(schedule),

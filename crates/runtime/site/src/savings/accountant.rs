@@ -63,7 +63,7 @@ impl Accountant {
         }
         let backends = self.agent.backends().iter();
         let mut accounts: Vec<Account> = backends.map(|backend| self.open(backend)).collect();
-        let mut watts = (watts_of(catalog, site) != self.watts).then_some(self.watts);
+        let mut watts = (watts_of(catalog, site) != self.watts).then_some(&self.watts);
         let pause = Duration::from_millis(self.hour.sampled_every().unsigned_abs());
         let mut ticks = tokio::time::interval(pause);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -78,7 +78,7 @@ impl Accountant {
                 outbox.send([(
                     group_of(catalog, site),
                     records::savings_watts(site).into(),
-                    records::write(&watts),
+                    records::write(watts),
                 )]);
             }
             if std::mem::replace(&mut saved, round(now)) != round(now) {
@@ -101,7 +101,7 @@ impl Accountant {
         open.retain(|run| run.to.is_none());
         Account {
             backend: Arc::clone(backend),
-            book: Book::new(&place, self.hour, self.watts, last, open),
+            book: Book::new(&place, self.hour, self.watts.clone(), last, open),
             waited: BTreeMap::new(),
             target,
         }
@@ -158,7 +158,7 @@ impl Accountant {
                     Payer::Pool(_) => Some(hash((seed, now / self.hour.saved_every()))),
                     Payer::App(uid) | Payer::Job(uid, _) => stamps.get(&uid).copied(),
                 },
-                size: Size::of_pod(&pod.requests, &pod.devices),
+                size: Size::of_pod(&pod.requests, &pod.devices, &pod.models),
                 from: pod.from.as_millis(),
                 to: pod.to.map(Timestamp::as_millis),
             }

@@ -32,7 +32,7 @@ pub(crate) fn id_of(uid: AppUid, name: &str) -> AppUid {
 }
 
 impl Power {
-    pub(super) fn note_jobs(&self, backend: &SiteBackend, pods: &[PodTime], watts: Watts) {
+    pub(super) fn note_jobs(&self, backend: &SiteBackend, pods: &[PodTime], watts: &Watts) {
         let mut all = self.jobs.lock();
         all.retain(|_, job| job.backend != backend.name);
 
@@ -53,7 +53,7 @@ impl Power {
                 since: pod.from,
             });
             job.pods += 1;
-            job.watts += watts.watts(&Size::of_pod(&pod.requests, &pod.devices));
+            job.watts += watts.watts(&Size::of_pod(&pod.requests, &pod.devices, &pod.models));
             job.since = job.since.min(pod.from);
         }
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use krake_config::{BackendConfig, Config, SiteConfig};
+use krake_config::{BackendConfig, Config};
 use krake_consensus::{DiskError, Host};
 use krake_gossip::{Network, NetworkConfig};
 use krake_kube_api::types::MINOR;
@@ -96,12 +96,12 @@ pub fn defaults(config: &Config) -> Defaults {
 async fn open_backend(
     config: &BackendConfig,
     federation: FederationId,
-    site: &SiteConfig,
+    whole: &Config,
 ) -> anyhow::Result<Arc<SiteBackend>> {
-    let country = &site.location.country;
+    let country = &whole.site.location.country;
     let site = krake_machines::Site {
         federation,
-        name: site.name.clone(),
+        name: whole.site.name.clone(),
         backend: config.name.clone(),
         namespaces: config.namespaces.clone(),
     };
@@ -111,6 +111,7 @@ async fn open_backend(
             config.name
         )
     })?;
+    driver.limit_devices(whole.device_limits()?);
     let backend = SiteBackend::new(config.name.clone(), driver, config.keep_volumes_for);
     Ok(Arc::new(backend))
 }
@@ -173,7 +174,7 @@ pub async fn run(config: Config, read: reload::Read, io: &Handle) -> anyhow::Res
     let mut backends = Vec::new();
     for backend in &config.backends {
         let federation = genesis.federation_id()?;
-        backends.push(open_backend(backend, federation, &config.site).await?);
+        backends.push(open_backend(backend, federation, &config).await?);
     }
     let handler = Arc::<NodeHandler>::default();
     let network = io.spawn(Network::start(
@@ -481,7 +482,7 @@ async fn compose(
     let (own, published) = (config.clone(), api.published.clone());
     let publishing = own_record::publish(federation.clone(), own, agent.clone(), published, level);
     tasks.spawn("own_record", publishing);
-    let steering = Arc::clone(&reporter).steer(config.watts, Arc::clone(data));
+    let steering = Arc::clone(&reporter).steer(config.watts.clone(), Arc::clone(data));
     agent.start();
     owner.start(reflect::start(federation.catalog.clone(), owner_reports));
     start_upkeep(&parts, config);

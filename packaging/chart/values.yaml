@@ -90,5 +90,9 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 # For the pod of the node and the gateway.
+podAnnotations:
+  # An eviction closes the gateway, and can stop exclusive applications.
+  cluster-autoscaler.kubernetes.io/safe-to-evict: "false"
+  karpenter.sh/do-not-disrupt: "true"
 nodeSelector: {}
 tolerations: []

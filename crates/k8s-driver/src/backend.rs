@@ -19,6 +19,7 @@ mod directories;
 mod dry_run;
 
 mod fingerprint;
+mod guarded;
 mod hooks;
 mod instances;
 mod jobs;
@@ -67,6 +68,7 @@ use krake_driver::{Backend, BackendError, Capabilities, Code, Inventory, PodTime
 use krake_model::keys::{FEDERATION_LABEL, LEDGER_LABEL, SITE_LABEL};
 use krake_model::real_names::RealNames;
 use krake_model::{AppUid, Epoch, FederationId, Viewed as _};
+use krake_workload::requests::Amounts;
 use kube::api::{Api, DynamicObject, ListParams, Patch, PatchParams, PostParams};
 use kube::core::ApiResource;
 use parking_lot::{Mutex, RwLock};
@@ -279,6 +281,7 @@ pub struct KubernetesBackend {
     admitted: Arc<[String]>,
     rights: Arc<RightsPolicy>,
     growth: Option<Arc<Growth>>,
+    device_limits: Arc<Mutex<Amounts>>,
     images: Arc<Images>,
 }
 
@@ -302,6 +305,7 @@ impl KubernetesBackend {
             admitted: Arc::default(),
             rights: Arc::default(),
             growth: None,
+            device_limits: Arc::default(),
             images: Arc::default(),
         })
     }
@@ -568,16 +572,26 @@ impl Backend for KubernetesBackend {
         kubevirt::add_kinds(&mut kinds, &self.images);
         let growth = self.growth.as_deref();
         inner.load().await?;
+        let limits = self.device_limits.lock().clone();
+        if inner.capacity().lacks_devices() {
+            let dynamic = inner.dynamic_resources().await;
+            inner.capacity().set_devices(limits.clone(), dynamic);
+        }
         let room = inner.capacity().ask(growth, fit::summary).await?;
         Ok(Inventory {
             total: room.total,
             free: room.free,
             largest: room.largest,
             others: room.others,
+            limits,
             kinds,
             real_names: inner.real_names().await?,
             begun: self.begun.load(Ordering::Relaxed),
         })
+    }
+
+    fn limit_devices(&self, limits: Amounts) {
+        *self.device_limits.lock() = limits;
     }
 
     async fn missing_rights(&self) -> Vec<String> {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use futures::{StreamExt, TryStreamExt};
+use futures::StreamExt;
 use krake_model::AppUid;
 use krake_model::keys::UID_LABEL;
 use kube::api::{Api, DynamicObject};
@@ -14,8 +14,8 @@ use serde_json::Value;
 use tokio::sync::mpsc;
 use tracing::debug;
 
-use crate::cluster::{WATCH_BACKOFF, WATCH_SECONDS};
 use crate::ledger::ObjectRef;
+use crate::watching;
 
 /// A change of a labelled object.
 #[derive(Debug, Clone)]
@@ -110,27 +110,13 @@ impl Cache {
         let cache = Arc::downgrade(self);
         let resource = resource.clone();
         tokio::spawn(async move {
-            let config = watcher::Config::default()
-                .labels(UID_LABEL)
-                .timeout(WATCH_SECONDS);
-            let mut events = watcher::watcher(api, config).boxed();
-            let mut backoff = WATCH_BACKOFF;
+            let mut events = watching::watch(api, watcher::Config::default().labels(UID_LABEL));
             let mut listing: Option<BTreeSet<Key>> = None;
-            loop {
-                let event = events.try_next().await;
-                let Some(cache) = cache.upgrade() else {
-                    return;
-                };
+            while let Some((event, cache)) = events.next().await.zip(cache.upgrade()) {
                 match event {
-                    Ok(Some(event)) => {
-                        backoff.reset();
-                        cache.take(&resource, event, &mut listing).await;
-                    }
-                    Ok(None) => return,
+                    Ok(event) => cache.take(&resource, event, &mut listing).await,
                     Err(error) => {
-                        debug!(kind = resource.kind, %error, "a watch broke and is restarted");
-                        drop(cache);
-                        tokio::time::sleep(backoff.next_pause()).await;
+                        debug!(kind = resource.kind, %error, "a watch broke and is restarted")
                     }
                 }
             }

@@ -5,12 +5,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
 
-use futures::{StreamExt, TryStreamExt};
+use futures::StreamExt;
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
 use krake_driver::{BackendError, Code};
 use krake_model::keys::KEEPING_ANNOTATION;
 use krake_workload::priority::Priority;
+use krake_workload::requests::Amounts;
 use kube::ResourceExt as _;
 use kube::api::{Api, DynamicObject};
 use kube::core::ApiResource;
@@ -19,12 +21,15 @@ use serde_json::Value;
 use tokio::sync::{Notify, mpsc, watch};
 use tracing::debug;
 
-use crate::cluster::{CALL_TIME, WATCH_BACKOFF, WATCH_SECONDS};
+use crate::cluster::CALL_TIME;
 use crate::endpoints::Addressed;
-use crate::fit::{ClusterState, Growth, Machine, Placed, Pods, Shared};
+use crate::fit::{ClusterState, Devices, Growth, Machine, Placed, Pods, Shared};
 use crate::ledger::ObjectRef;
 use crate::meter::{self, Meter};
 use crate::trouble::{self, Trouble};
+
+/// How long the DeviceClasses are used before they are read again.
+const CLASSES_AGE: Duration = Duration::from_secs(10);
 
 /// The namespaces of the site's applications.
 pub(crate) type Used = Arc<parking_lot::Mutex<BTreeSet<String>>>;
@@ -128,6 +133,9 @@ struct State {
     used: Used,
     /// Counts the changes of claims, and of pods in the namespaces of applications.
     changes: u64,
+    devices: Devices,
+    /// When the DeviceClasses were read.
+    classes_read: Option<Instant>,
 }
 
 impl State {
@@ -297,11 +305,32 @@ impl Capacity {
             let message = format!("reading the nodes and pods: {failure}");
             return Err(BackendError::new(Code::Unreachable, message));
         };
+        let mut devices = state.devices.clone();
+        if !devices.limits.is_empty() {
+            devices.namespaces.clone_from(&state.used.lock());
+        }
         Ok(question(&ClusterState {
+            devices: &devices,
             machines: &state.machines.known,
             pods: &state.pods.known,
             growth,
         }))
+    }
+
+    /// Whether it is time for [`Self::set_devices`].
+    pub(crate) fn lacks_devices(&self) -> bool {
+        let read = self.state.borrow().classes_read;
+        read.is_none_or(|at| at.elapsed() > CLASSES_AGE)
+    }
+
+    /// Takes the operator's limits, and the resources that DeviceClasses name, if they are known.
+    pub(crate) fn set_devices(&self, limits: Amounts, dynamic: Option<BTreeSet<Arc<str>>>) {
+        self.state.send_modify(|state| {
+            (state.devices.limits, state.classes_read) = (limits, Some(Instant::now()));
+            if let Some(dynamic) = dynamic {
+                state.devices.dynamic = dynamic;
+            }
+        });
     }
 
     /// The priorities of the pods that have one, by `namespace/name`.
@@ -346,7 +375,12 @@ impl Capacity {
     /// Uses the times of the pods. `None` until they have been read.
     pub(crate) fn with_meter<T>(&self, using: impl FnOnce(&mut Meter) -> T) -> Option<T> {
         let state = self.state.borrow();
-        state.pods.synced.then(|| using(&mut state.meter.lock()))
+        // Without the machines, the first hours of GPUs would lack their model.
+        state.synced().then(|| {
+            let mut meter = state.meter.lock();
+            meter.name_models(&state.machines.known);
+            using(&mut meter)
+        })
     }
 
     /// How often claims, or pods of applications, have changed. `None` until the pods have been read.
@@ -392,28 +426,13 @@ impl Capacity {
 }
 
 async fn follow(api: Api<DynamicObject>, capacity: Weak<Capacity>, take: Take) {
-    let config = watcher::Config::default().timeout(WATCH_SECONDS);
-    let mut events = watcher::watcher(api, config).boxed();
-    let mut backoff = WATCH_BACKOFF;
-    loop {
-        let event = events.try_next().await;
-        let Some(capacity) = capacity.upgrade() else {
-            return;
-        };
-        match event {
-            Ok(Some(event)) => {
-                backoff.reset();
-                capacity.state.send_modify(|state| take(state, &Ok(event)));
-            }
-            Ok(None) => return,
-            Err(error) => {
-                debug!(%error, "a watch for capacity broke and is restarted");
-                let error = error.to_string();
-                capacity.state.send_modify(|state| take(state, &Err(error)));
-                capacity.broken.notify_one();
-                drop(capacity);
-                tokio::time::sleep(backoff.next_pause()).await;
-            }
+    let mut events = crate::watching::watch(api, watcher::Config::default());
+    while let Some((event, capacity)) = events.next().await.zip(capacity.upgrade()) {
+        let news = event.map_err(|error| error.to_string());
+        capacity.state.send_modify(|state| take(state, &news));
+        if let Err(error) = news {
+            debug!(error, "a watch for capacity broke and is restarted");
+            capacity.broken.notify_one();
         }
     }
 }
@@ -459,6 +478,7 @@ mod tests {
         }
         assert!(state.synced());
         let cluster = ClusterState {
+            devices: &state.devices,
             machines: &state.machines.known,
             pods: &state.pods.known,
             growth: None,

@@ -36,6 +36,9 @@ pub(crate) use self::proxy::proxy_of;
 
 /// How long a connection may take, with its TLS handshake.
 const CONNECT_TIME: Duration = Duration::from_secs(5);
+/// A silent connection is probed after this time, and ends after as long again. A watch would
+/// otherwise not notice that a load balancer or an API server has vanished.
+const KEEPALIVE: Duration = Duration::from_secs(9);
 /// How long a request waits altogether because the cluster answers with `Retry-After`. This is less
 /// than the time of any call, so that the caller gets the cluster's answer.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -267,6 +270,9 @@ impl Shared {
         let name = self.config.tls_server_name.as_deref();
         let mut connector = HttpConnector::new();
         connector.enforce_http(false);
+        connector.set_keepalive(Some(KEEPALIVE));
+        connector.set_keepalive_interval(Some(KEEPALIVE / 3));
+        connector.set_keepalive_retries(Some(3));
         let Some(proxy) = &self.proxy else {
             return through(connector, tls, name);
         };

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use krake_driver::{BackendError, Code};
-use krake_model::backoff::Backoff;
 use kube::Client;
 use kube::core::ApiResource;
 use parking_lot::RwLock;
@@ -19,11 +18,6 @@ pub(crate) const CALL_TIME: Duration = Duration::from_secs(10);
 /// How long a write may take. It may wait for webhooks of up to 30 s each; after that the cluster
 /// ignores a slow one or names it in an error.
 const WRITE_TIME: Duration = Duration::from_secs(35);
-/// After this many seconds, a watch ends and is opened again.
-pub(crate) const WATCH_SECONDS: u32 = 280;
-/// The pauses before a broken watch is restarted.
-pub(crate) const WATCH_BACKOFF: Backoff =
-    Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
 /// How long the list of kinds is used before it is read again.
 const KINDS_AGE: Duration = Duration::from_secs(15);
 /// How often the list of kinds is read again, at most, to look for an unknown kind.
@@ -48,6 +42,8 @@ const NOT_HELD: &str = "the site's node can only grant permissions that it has. 
 pub(crate) struct Cluster {
     pub(crate) client: Client,
     kinds: RwLock<Kinds>,
+    /// The minor version of Kubernetes, and when it was read.
+    minor: RwLock<Option<(u32, Instant)>>,
 }
 
 /// A request to the cluster. Its future is boxed at once, because the compiler would otherwise
@@ -168,6 +164,7 @@ impl Cluster {
         Self {
             client,
             kinds: RwLock::default(),
+            minor: RwLock::default(),
         }
     }
 
@@ -240,6 +237,22 @@ impl Cluster {
     pub(crate) fn known(&self, api_version: &str, kind: &str) -> Option<(ApiResource, bool)> {
         let key = (api_version.to_owned(), kind.to_owned());
         self.kinds.read().known.get(&key).cloned()
+    }
+
+    /// The minor version of Kubernetes. It is 0 if the cluster does not tell.
+    pub(crate) async fn minor(&self) -> Result<u32, BackendError> {
+        let known = *self.minor.read();
+        if let Some((minor, _)) = known.filter(|(_, at)| at.elapsed() < KINDS_AGE) {
+            return Ok(minor);
+        }
+        let minor = match call("reading the version", self.client.apiserver_version()).await {
+            // Managed clusters write `34+`.
+            Ok(version) => version.minor.trim_end_matches('+').parse().unwrap_or(0),
+            Err(error) if error.code.is_temporary() => return Err(error),
+            Err(_) => 0,
+        };
+        *self.minor.write() = Some((minor, Instant::now()));
+        Ok(minor)
     }
 
     /// Whether the cluster serves such a kind.

@@ -6,14 +6,16 @@
 //! scheduler places the ones before them (`fit/sure.rs` has the argument). For a single pod the
 //! answer is exact. For several different ones a no may be too careful.
 //!
-//! These things are not looked at: dynamic resource claims, limits on the number of volumes of a
-//! machine, claims that have no volume yet, priorities (a pod that fits only because it displaces
-//! others counts as one that does not fit), and the additional pods of a rolling update.
+//! These things are not looked at: dynamic resource claims, the number of devices that a DRA driver
+//! has, limits on the number of volumes of a machine, claims that have no volume yet, priorities (a
+//! pod that fits only because it displaces others counts as one that does not fit), and the
+//! additional pods of a rolling update.
 //!
 //! Begin with `question.rs`, which says for one pod and one machine why they do not match.
 
 mod amounts;
 mod cluster;
+mod devices;
 mod exchange;
 mod explain;
 mod growth;
@@ -33,6 +35,7 @@ use krake_model::legacy::TOO_WIDE;
 pub use self::amounts::shown;
 pub(crate) use self::cluster::JOB_SET_NAME;
 pub use self::cluster::{ClusterState, Machine, Placed, Shared};
+pub use self::devices::Devices;
 pub use self::exchange::Snapshot;
 pub use self::growth::Growth;
 pub(crate) use self::growth::quantity;
@@ -114,6 +117,12 @@ struct Found {
 }
 
 fn answer(question: &Question<'_>) -> Result<(), NoRoom> {
+    if let Some((name, left)) = question.exceeded_limit() {
+        let left = shown(name, left);
+        return Err(NoRoom(format!(
+            "the limit that the site's operator has set leaves only {left}"
+        )));
+    }
     let (own, others): (Vec<usize>, Vec<usize>) =
         (0..question.coming.len()).partition(|index| question.coming[*index].promised_to.is_none());
     let is_several = own.len() > 1;

@@ -28,14 +28,16 @@ const MANAGER: &str = "krake-lease";
 const AT_ONCE: usize = 8;
 /// The most pods of a `StatefulSet` that are ended at once. Its controller ends the others.
 const SET_PODS_MAX: u64 = 1000;
-/// The name of the Lease in `kube-system` that shows that the guard works.
-const GUARD: &str = "krake-guard";
+/// The name of the Lease that shows that the guard works, and of the guard's usual namespace.
+pub(crate) const GUARD: &str = "krake-guard";
+/// Nodes up to version 0.7 look for that Lease only here. GKE Autopilot forbids writing it.
+pub(crate) const SYSTEM: &str = "kube-system";
 /// The file in which a pod finds its namespace.
 const OWN_NAMESPACE: &str = "/var/run/secrets/kubernetes.io/serviceaccount/namespace";
 /// How often the guard renews its Lease.
 pub(crate) const BEAT_INTERVAL: Duration = Duration::from_secs(20);
 /// When the Lease is this old, the guard counts as dead. The clocks of the two may differ.
-const GUARD_SILENCE: Duration = Duration::from_secs(90);
+pub(crate) const GUARD_SILENCE: Duration = Duration::from_secs(90);
 
 /// Gives all containers of an object the number of their copy, if it has one.
 pub(crate) fn number_pods(manifest: &mut Value, number: Option<u64>) {
@@ -365,20 +367,30 @@ pub(crate) async fn renew(
     Ok(())
 }
 
-/// Notes in the cluster that its guard works.
+/// The namespace of this process's pod.
+pub(crate) async fn own_namespace() -> Option<String> {
+    let text = tokio::fs::read_to_string(OWN_NAMESPACE).await.ok()?;
+    Some(text.trim().to_owned())
+}
+
+/// Notes in the cluster that its guard works: in its own namespace, and where older nodes look.
 pub(crate) async fn beat(cluster: &Cluster) -> Result<(), BackendError> {
-    let (api, mut lease) = (guard_api(cluster).await?, guard_lease());
-    if let Ok(namespace) = tokio::fs::read_to_string(OWN_NAMESPACE).await {
-        lease["metadata"]["annotations"] = json!({GUARD_PLACE: namespace.trim()});
+    let (own, mut lease) = (own_namespace().await, guard_lease());
+    if let Some(own) = &own {
+        lease["metadata"]["annotations"] = json!({GUARD_PLACE: own});
     }
-    let params = PatchParams::apply(MANAGER).force();
-    let patch = Patch::Apply(&lease);
-    call(
-        "noting that the guard works",
-        api.patch(GUARD, &params, &patch),
-    )
-    .await?;
-    Ok(())
+    let (params, patch) = (PatchParams::apply(MANAGER).force(), Patch::Apply(&lease));
+    let write = async |namespace: &str| {
+        let api = guard_api(cluster, namespace).await?;
+        let what = format!("noting in namespace `{namespace}` that the guard works");
+        call(&what, api.patch(GUARD, &params, &patch))
+            .await
+            .map(drop)
+    };
+    match tokio::join!(write(own.as_deref().unwrap_or(GUARD)), write(SYSTEM)) {
+        (Err(own), Err(old)) => Err(BackendError::new(old.code, format!("{own}; {old}"))),
+        _ => Ok(()),
+    }
 }
 
 fn guard_lease() -> Value {
@@ -393,53 +405,15 @@ fn guard_lease() -> Value {
     })
 }
 
-async fn guard_api(cluster: &Cluster) -> Result<Api<DynamicObject>, BackendError> {
+pub(crate) async fn guard_api(
+    cluster: &Cluster,
+    namespace: &str,
+) -> Result<Api<DynamicObject>, BackendError> {
     let (resource, _) = cluster.resource("coordination.k8s.io/v1", "Lease").await?;
-    let client = cluster.client.clone();
-    Ok(Api::namespaced_with(client, "kube-system", &resource))
-}
-
-/// The image of the guard, if it has the mover. The Lease says which Deployment is the guard's,
-/// because any user of the cluster can create one of that name.
-pub(crate) async fn guard_image(cluster: &Cluster) -> Result<Option<String>, BackendError> {
-    let what = "looking for the guard's image";
-    let lease = json!(call(what, guard_api(cluster).await?.get_opt(GUARD)).await?);
-    let Some(place) = lease.view().annotation(GUARD_PLACE) else {
-        return Ok(None);
-    };
-    let (resource, _) = cluster.resource("apps/v1", "Deployment").await?;
-    let api = Api::<DynamicObject>::namespaced_with(cluster.client.clone(), place, &resource);
-    let guard = json!(call(what, api.get_opt(GUARD)).await?);
-    let image = spec_in(&guard).and_then(|(_, pod)| pod["containers"][0]["image"].as_str());
-    Ok(image.map(str::to_owned))
-}
-
-/// Checks that a guard watches the cluster. Without one, nothing stops the pods of an exclusive
-/// application when its node fails.
-pub(crate) async fn require_guard(cluster: &Cluster) -> Result<(), BackendError> {
-    let api = guard_api(cluster).await?;
-    let found = call("looking for the guard", api.get_opt(GUARD)).await?;
-    let renewed = found.as_ref().and_then(|lease| {
-        let time = lease.data["spec"]["renewTime"].as_str()?;
-        time.parse::<jiff::Timestamp>().ok()
-    });
-    let now = jiff::Timestamp::now();
-    let works = renewed.is_some_and(|renewed| {
-        let silence = now.duration_since(renewed).unsigned_abs();
-        silence < GUARD_SILENCE
-    });
-    if works {
-        return Ok(());
-    }
-    let why = match renewed {
-        Some(renewed) => format!("the guard of its cluster has been silent since {renewed:.0}"),
-        None => "its cluster has no guard".to_owned(),
-    };
-    Err(BackendError::new(
-        Code::Busy,
-        format!(
-            "{why}, which applications with `failover.mode: exclusive` need: see examples/guard.yaml"
-        ),
+    Ok(Api::namespaced_with(
+        cluster.client.clone(),
+        namespace,
+        &resource,
     ))
 }
 

@@ -41,6 +41,7 @@ mod settings;
 #[cfg(test)]
 mod testing;
 mod trouble;
+mod watching;
 
 pub use crate::backend::{Config, KubernetesBackend, PodSecurity, sealed_peers};
 pub use crate::fit::Growth;

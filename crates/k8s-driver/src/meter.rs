@@ -16,6 +16,8 @@ use kube::runtime::watcher::Event;
 use serde::Deserialize as _;
 use serde_json::Value;
 
+use crate::fit::Machine;
+
 /// How long a pod is remembered after its end was noticed, in milliseconds.
 pub(crate) const KEPT_MS: i64 = 120_000;
 /// The most such pods.
@@ -42,6 +44,8 @@ pub(crate) struct Metered {
     pub(crate) runs_once: Option<Box<ObjectMeta>>,
     pub(crate) requests: Resources,
     pub(crate) devices: Vec<(Arc<str>, u64)>,
+    /// The models of those devices for which its machine names one.
+    pub(crate) models: BTreeMap<Arc<str>, Arc<str>>,
     pub(crate) from: Timestamp,
     pub(crate) to: Option<Timestamp>,
     /// The number of the last list that had it.
@@ -54,6 +58,8 @@ pub(crate) struct Meter {
     pub(crate) pods: BTreeMap<u64, Metered>,
     /// Those that have ended, in the order in which that was noticed.
     ended: VecDeque<(Timestamp, u64)>,
+    /// The machines of the pods with devices whose models have not been looked up.
+    unnamed: BTreeMap<u64, String>,
     list: u32,
 }
 
@@ -102,6 +108,18 @@ impl Meter {
         self.forget(now);
     }
 
+    /// Notes the models of new pods' devices. A pod keeps them when its machine is gone.
+    pub(crate) fn name_models(&mut self, machines: &BTreeMap<String, Machine>) {
+        for (id, machine) in std::mem::take(&mut self.unnamed) {
+            if let Some((pod, machine)) = self.pods.get_mut(&id).zip(machines.get(&machine)) {
+                let named = |(name, _): &(Arc<str>, u64)| {
+                    Some((Arc::clone(name), machine.model_of(name)?.into()))
+                };
+                pod.models.extend(pod.devices.iter().filter_map(named));
+            }
+        }
+    }
+
     /// Drops the pods that have ended long ago.
     pub(crate) fn forget(&mut self, now: Timestamp) {
         while let Some((noticed, id)) = self.ended.front().copied()
@@ -109,6 +127,7 @@ impl Meter {
         {
             self.ended.pop_front();
             self.pods.remove(&id);
+            self.unnamed.remove(&id);
         }
     }
 
@@ -165,6 +184,7 @@ impl Meter {
                     }),
                 requests: Resources::ZERO,
                 devices: Vec::new(),
+                models: BTreeMap::new(),
                 from: start.map_or(now, |start| start.min(now)),
                 to: None,
                 list: 0,
@@ -175,6 +195,12 @@ impl Meter {
         (known.list, known.requests) = (self.list, requests.resources());
         let amounts = requests.amounts.into_iter();
         known.devices = amounts.filter(|(name, _)| name.contains('/')).collect();
+        if let Some(machine) = spec["nodeName"]
+            .as_str()
+            .filter(|_| known.models.len() < known.devices.len())
+        {
+            self.unnamed.insert(id, machine.to_owned());
+        }
         if has_ended {
             self.end(id, end.map_or(now, |end| end.min(now)), now);
         }

@@ -1,6 +1,7 @@
 //! The driver's keys of an entry of `[[backends]]`.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use krake_driver::BackendError;
 use krake_model::FederationId;
@@ -89,6 +90,14 @@ pub struct Settings {
     /// refreshed. Without one, a refresh pauses the pods.
     #[serde(default)]
     pub snapshot_class: Option<String>,
+    /// The least time between two snapshots of a volume. By default 10 minutes at Google and
+    /// DigitalOcean, which limit them, and none elsewhere.
+    #[serde(default, deserialize_with = "some_duration")]
+    pub snapshot_interval: Option<Duration>,
+    /// The namespace of the guard, in a cluster that forbids writing to `kube-system`. By default
+    /// that of the node's pod, or `krake-guard`.
+    #[serde(default)]
+    pub guard_namespace: Option<String>,
 }
 
 const fn default_transfers() -> bool {
@@ -97,6 +106,12 @@ const fn default_transfers() -> bool {
 
 fn some_quantity<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
     Ok(Some(crate::fit::quantity(deserializer)?.div_ceil(1000)))
+}
+
+fn some_duration<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Duration>, D::Error> {
+    let text = String::deserialize(deserializer)?;
+    let wrong = |_| serde::de::Error::custom(format!("`{text}` is not a duration, such as 10m"));
+    humantime::parse_duration(&text).map(Some).map_err(wrong)
 }
 
 fn default_namespace_template() -> String {
@@ -155,6 +170,12 @@ impl Settings {
             return Err(
                 "snapshot_class must be a name from `kubectl get volumesnapshotclasses`".to_owned(),
             );
+        }
+        if self.snapshot_interval > Some(Duration::from_secs(24 * 3600)) {
+            return Err("snapshot_interval must be at most 24h".to_owned());
+        }
+        if self.guard_namespace.iter().any(|name| !is_dns_label(name)) {
+            return Err("guard_namespace must be the name of a namespace".to_owned());
         }
         for (name, reference) in &self.images {
             if !name.split('.').all(is_dns_label) {
@@ -218,6 +239,8 @@ impl Settings {
                 bytes_per_second: self.transfer_rate,
                 image: self.mover_image.clone(),
                 snapshot_class: self.snapshot_class.clone(),
+                snapshot_interval: self.snapshot_interval,
+                guard_namespace: self.guard_namespace.clone(),
             })
             .growing_to(self.grows_to.clone())
             .offering(self.images.clone()))

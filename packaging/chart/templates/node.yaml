@@ -38,6 +38,9 @@ spec:
         # The pod restarts when one of them changes.
         krake.dev/configuration: {{ print $config .Values.invitation | sha256sum | quote }}
         kubectl.kubernetes.io/default-container: {{ ternary "node" "gateway" .Values.node.enabled }}
+        {{- range $key, $value := .Values.podAnnotations }}
+        {{ quote $key }}: {{ quote $value }}
+        {{- end }}
     spec:
       serviceAccountName: krake-node
       enableServiceLinks: false

@@ -190,6 +190,8 @@ keys! {
             "the application's name",
         NAMESPACE_LABEL("krake.dev/namespace", "Namespace", Reserved(Label)):
             "its name in the federation",
+        SNAPSHOTS("krake.dev/snapshots", "claim with a standby", Krake(Annotation)):
+            "whether the snapshots of a class work for its volume",
         GUARD_PLACE("krake.dev/namespace", "the guard's Lease", Reserved(Annotation)):
             "the namespace of the guard's pod, if its image has the mover",
         ADOPTED("krake.dev/adopted", "[adopted](../operate/adopting.md) Namespace",

@@ -296,6 +296,12 @@ pub struct TransferReport {
     /// From the sending site: whether a mover is too old to notice that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_unguarded: bool,
+    /// From the sending site: the least time between two snapshots, if its storage limits them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spacing_millis: Option<u64>,
+    /// From the sending site: why its refreshes pause the pods, although it has snapshots.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fallback: Option<String>,
 }
 
 /// What holds a transfer up.

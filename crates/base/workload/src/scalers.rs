@@ -17,6 +17,8 @@ pub struct Scaler<'a> {
     pub most: u64,
     /// Whether it may set no pods, and raise the number from there.
     pub to_zero: bool,
+    /// Whether it also raises a zero that it has not set itself. KEDA does, and Kubernetes does not.
+    pub wakes_any: bool,
 }
 
 /// Whether objects of a kind are autoscalers.
@@ -41,6 +43,7 @@ impl<'a> Scaler<'a> {
             least: spec[least].as_u64().unwrap_or(0),
             most: spec[most].as_u64().unwrap_or(SCALED_OBJECT_PODS_MAX),
             to_zero,
+            wakes_any: manifest["kind"] == "ScaledObject",
         })
     }
 

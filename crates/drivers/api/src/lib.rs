@@ -62,6 +62,8 @@ pub struct Inventory {
     /// The free amounts of other resources by their name at the backend, such as `nvidia.com/gpu`.
     /// At most 16.
     pub others: BTreeMap<String, u64>,
+    /// What [`Backend::limit_devices`] has set. `others` is within these limits.
+    pub limits: BTreeMap<std::sync::Arc<str>, u64>,
     /// API kinds that the backend serves, as `group/version/Kind`, sorted.
     pub kinds: Vec<String>,
     /// The namespaces of the federation whose Services have their full names at the backend.
@@ -205,6 +207,10 @@ pub trait Backend: Copies + Volumes + Instances + Traffic + 'static {
     async fn missing_rights(&self) -> Vec<String> {
         Vec::new()
     }
+
+    /// Limits what the federation's pods may request of each device, such as `nvidia.com/gpu`. It is
+    /// called before the first inventory.
+    fn limit_devices(&self, _limits: BTreeMap<std::sync::Arc<str>, u64>) {}
 
     /// Where the backend differs from what the operator has configured: it lacks an image, or runs
     /// an application with rights that the site refuses.

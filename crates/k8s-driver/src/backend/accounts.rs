@@ -189,6 +189,7 @@ impl Inner {
                         job: pod.job.clone(),
                         requests: pod.requests,
                         devices: pod.devices.clone(),
+                        models: pod.models.clone(),
                         from: pod.from,
                         to: pod.to,
                     }),

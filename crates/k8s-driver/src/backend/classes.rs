@@ -1,6 +1,7 @@
 //! Checks that the cluster has the storage and device classes that a workload names.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use krake_driver::{BackendError, Code, Workload};
 use krake_model::Viewed as _;
@@ -18,12 +19,13 @@ use crate::cluster::call;
 const STORAGE: (&str, &str) = ("storage.k8s.io/v1", "StorageClass");
 const VOLUMES: (&str, &str) = ("v1", "PersistentVolume");
 const DEVICE_CLASS: &str = "DeviceClass";
+const DEVICES: (&str, &str) = ("resource.k8s.io/v1", DEVICE_CLASS);
 /// The kinds that checks read, and that they can do without.
 const READ: [(&str, &str); 5] = [
     super::priorities::CLASS,
     STORAGE,
     VOLUMES,
-    ("resource.k8s.io/v1", DEVICE_CLASS),
+    DEVICES,
     ("v1", "ResourceQuota"),
 ];
 /// The annotation of the class for claims that name none, without the beginning that differs in its
@@ -110,6 +112,18 @@ impl Inner {
             .ok()
             .flatten()
             .map_or(Ok(()), Err)
+    }
+
+    /// The extended resources that DRA drivers offer. `None` if the cluster does not tell now.
+    pub(super) async fn dynamic_resources(&self) -> Option<BTreeSet<Arc<str>>> {
+        let classes = match self.cluster.known(DEVICES.0, DEVICES.1) {
+            Some(_) => self.list_all(DEVICES.0, DEVICES.1, None).await.ok()?,
+            None => Vec::new(),
+        };
+        let names = classes
+            .iter()
+            .map(|class| &class.data["spec"]["extendedResourceName"]);
+        Some(names.filter_map(Value::as_str).map(Arc::from).collect())
     }
 
     /// Why a claim would never get a volume. An error means that this is not known.

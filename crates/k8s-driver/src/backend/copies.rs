@@ -390,7 +390,7 @@ impl KubernetesBackend {
         // A copy that runs stays, and gets new versions.
         let is_known = inner.known.lock().contains_key(&workload.uid);
         if workload.exclusive.is_some() && !is_known {
-            leases::require_guard(&inner.cluster).await?;
+            inner.require_guard().await?;
         }
         Ok(is_known)
     }

@@ -53,8 +53,11 @@ impl Inner {
             };
             if let Some(running) = running {
                 keep_replicas(&mut manifest, &running, scaler.to_zero);
-            } else if manifest["spec"]["replicas"] == 0 && self.lacks(workload, scaler).await {
-                // An optional ScaledObject is left out here, so nothing would wake the workload.
+            } else if manifest["spec"]["replicas"] == 0
+                && scaler.to_zero
+                && (!scaler.wakes_any || self.lacks(workload, scaler).await)
+            {
+                // Nothing would wake the workload: its autoscaler is new here, or is left out.
                 manifest["spec"]["replicas"] = scaler.needed().into();
             }
         }

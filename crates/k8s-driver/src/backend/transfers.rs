@@ -13,7 +13,7 @@ mod stuck;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use krake_driver::{BackendError, HeldTransfer, Side, TransferOrder, Transfers, admit_namespace};
@@ -45,6 +45,8 @@ pub(crate) struct TransferPolicy {
     pub(crate) bytes_per_second: Option<u64>,
     pub(crate) image: Option<String>,
     pub(crate) snapshot_class: Option<String>,
+    pub(crate) snapshot_interval: Option<Duration>,
+    pub(crate) guard_namespace: Option<String>,
 }
 
 /// What the driver remembers of transfers. It can do without all of it after a restart.
@@ -78,6 +80,8 @@ struct Active {
     reapplied_at: Option<Instant>,
     /// Whether the refreshes of a standby pause its pods, once its sender knows that.
     pauses: Option<bool>,
+    /// Whether it pauses because snapshots do not work. The sidecar then waits for a rollout.
+    falls_back: bool,
     refreshes: Refreshes,
     may_have_snapshots: bool,
     /// The last doubt about the data. The owner stores only a crash, and that only after a while.
@@ -100,6 +104,7 @@ impl Moving {
             opened: None,
             reapplied_at: None,
             pauses: None,
+            falls_back: false,
             refreshes: Refreshes::default(),
             may_have_snapshots: true,
             doubt: None,
@@ -142,6 +147,11 @@ impl Moving {
     fn pauses(&self, uid: AppUid) -> Option<bool> {
         let own = self.active.values().filter(|one| one.note.uid == uid);
         own.filter_map(|one| one.pauses).max()
+    }
+
+    /// Whether the pods of an application get the sidecar only with their next rollout.
+    fn falls_back(&self, uid: AppUid) -> bool {
+        (self.active.values()).any(|one| one.note.uid == uid && one.falls_back)
     }
 
     /// Each mover's share of the operator's limit.

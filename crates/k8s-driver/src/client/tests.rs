@@ -202,3 +202,32 @@ async fn only_a_read_is_sent_again_after_a_closed_connection() {
         assert_eq!(answer.is_ok(), is_answered, "{method}");
     }
 }
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_silent_connection_is_probed() {
+    let scratch = tempfile::tempdir().unwrap();
+    let server = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = server.local_addr().unwrap();
+    let backend = KubernetesBackend::new(config(scratch.path(), &address.to_string())).await;
+    let backend = backend.unwrap();
+    let probed = async {
+        let (_stream, client) = server.accept().await.unwrap();
+        let ends = [client, address]
+            .map(|end| format!("0100007F:{:04X}", end.port()))
+            .join(" ");
+        // The kernel shows a socket's timer for keepalive as `02`.
+        let has_timer = |line: &str| line.contains(&ends) && line.contains(" 02:");
+        while !std::fs::read_to_string("/proc/net/tcp")
+            .unwrap()
+            .lines()
+            .any(has_timer)
+        {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::select! {
+        () = probed => {}
+        answer = backend.identity() => panic!("no probe is planned: {answer:?}"),
+    }
+}

@@ -12,6 +12,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::amounts::{Amounts, offered, requests};
+use super::devices::Devices;
 use super::growth::Growth;
 use super::pods::Pods;
 use super::selector::{Labels, Near};
@@ -23,6 +24,15 @@ const OWN_LABELS: [&str; 3] = [
     "apps.kubernetes.io/pod-index",
     "batch.kubernetes.io/job-completion-index",
     "statefulset.kubernetes.io/pod-name",
+];
+
+/// The labels with which GPU operators and clouds name the model of a machine's GPUs.
+const GPU_MODELS: [&str; 5] = [
+    "nvidia.com/gpu.product",
+    "gpu.intel.com/product",
+    "cloud.google.com/gke-accelerator",
+    "karpenter.k8s.aws/instance-gpu-name",
+    "accelerator",
 ];
 
 /// The label with the JobSet of a pod. Its owner is one of that JobSet's Jobs.
@@ -128,6 +138,16 @@ impl Machine {
                 || taint.key.starts_with("node.kubernetes.io/")
         };
         self.ready && !self.taints.iter().any(is_for_none)
+    }
+
+    /// The model of one of its devices, by its labels.
+    pub(crate) fn model_of(&self, resource: &str) -> Option<&str> {
+        let own = [".product", ".product-name"].map(|end| format!("{resource}{end}"));
+        let is_gpu = resource.contains("gpu") || resource.contains("/mig-");
+        let others = GPU_MODELS.into_iter().filter(|_| is_gpu);
+        let mut keys = own.iter().map(String::as_str).chain(others);
+        keys.find_map(|key| self.labels.get(key))
+            .map(String::as_str)
     }
 
     /// The address at which it can be reached: the external one, or else the internal one.
@@ -380,4 +400,6 @@ pub struct ClusterState<'a> {
     pub pods: &'a Pods,
     /// What it may add by itself.
     pub growth: Option<&'a Growth>,
+    /// The rules for its devices.
+    pub devices: &'a Devices,
 }

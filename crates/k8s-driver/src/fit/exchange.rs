@@ -10,7 +10,7 @@ use super::growth::Growth;
 use super::pods::Pods;
 use super::question::Question;
 use super::workload::Demand;
-use super::{ClusterState, answer, future};
+use super::{ClusterState, Devices, answer, future};
 
 /// A copy of what is known about a cluster, with questions about it.
 #[derive(Debug, Clone)]
@@ -18,6 +18,7 @@ pub struct Snapshot {
     machines: BTreeMap<String, Machine>,
     pods: Pods,
     growth: Option<Growth>,
+    devices: Devices,
     /// Workloads in question, each with those to which room is promised.
     pub trials: Vec<(Demand, Vec<Demand>)>,
     /// What runs of the applications that may leave.
@@ -31,6 +32,7 @@ impl Snapshot {
             machines: cluster.machines.clone(),
             pods: cluster.pods.clone(),
             growth: cluster.growth.cloned(),
+            devices: cluster.devices.clone(),
             trials: Vec::new(),
             residents: BTreeMap::new(),
         }
@@ -43,6 +45,7 @@ impl Survey for Snapshot {
             machines: &self.machines,
             pods: &self.pods,
             growth: self.growth.as_ref(),
+            devices: &self.devices,
         };
         let future = future(&cluster);
         let trials = self.trials.iter();

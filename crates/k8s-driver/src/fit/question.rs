@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::amounts::{Amounts, PODS};
 use super::cluster::{ClusterState, Footprint, Machine};
+use super::devices::{Devices, PLENTY};
 use super::pods::Pods;
 use super::selector::Near;
 use super::workload::{Demand, Group, Pod, Spread};
@@ -130,6 +131,7 @@ pub(super) struct Question<'a> {
     pub(super) spots: Vec<Spot<'a>>,
     known: Vec<Known<'a>>,
     pub(super) coming: Vec<Coming<'a>>,
+    devices: &'a Devices,
 }
 
 fn dense(names: &[Arc<str>], amounts: &Amounts) -> Vec<u64> {
@@ -264,6 +266,7 @@ impl<'a> Question<'a> {
         let minds = |one: &Coming<'_>| one.is_everywhere() || has_rules(one.footprint, one.pod());
         let mut waiting = cluster.pods.notable().filter(|pod| pod.machine().is_none());
         let needs_each = !replaced.is_empty()
+            || (question.names.iter()).any(|name| cluster.devices.limits.contains_key(name))
             || question.coming.iter().any(minds)
             || waiting.any(|pod| pod.refusal().is_none() && has_rules(pod.footprint(), None));
         let detail = if needs_each { Detail::EachPod } else { least };
@@ -331,7 +334,11 @@ impl<'a> Question<'a> {
         let names: Vec<_> = names.into_iter().collect();
         let spot = |machine: &'a Machine| Spot {
             machine,
-            offers: dense(&names, &machine.offers),
+            offers: Vec::from_iter(names.iter().map(|name| match machine.offers.get(name) {
+                // The scheduler prefers a device plugin to a DRA driver.
+                None | Some(0) if cluster.devices.dynamic.contains(name) => PLENTY,
+                offered => offered.copied().unwrap_or(0),
+            })),
             used: vec![0; names.len()],
             on: Vec::new(),
         };
@@ -339,6 +346,7 @@ impl<'a> Question<'a> {
             spots: cluster.machines.values().chain(future).map(spot).collect(),
             known: Vec::new(),
             coming: Vec::new(),
+            devices: cluster.devices,
             names,
         }
     }
@@ -428,6 +436,27 @@ impl<'a> Question<'a> {
             spot.on.retain(|known| !gone[*known]);
         }
         question
+    }
+
+    /// A device of which the workload asks for more than the operator's limit leaves, with that rest.
+    pub(super) fn exceeded_limit(&self) -> Option<(&str, u64)> {
+        self.names.iter().enumerate().find_map(|(index, name)| {
+            let limit = self.devices.limits.get(name)?;
+            let (mut own, mut taken) = (0_u64, 0_u64);
+            for one in &self.coming {
+                let all = one.takes[index].saturating_mul(one.count);
+                match (one.group, one.promised_to) {
+                    (Some(_), None) => own = own.saturating_add(all),
+                    (None, _) if self.devices.taken(one.footprint, name) == 0 => {}
+                    _ => taken = taken.saturating_add(all),
+                }
+            }
+            let running = self.spots.iter().flat_map(|spot| &spot.on);
+            let running =
+                running.map(|known| self.devices.taken(self.known[*known].footprint, name));
+            let left = limit.saturating_sub(running.fold(taken, u64::saturating_add));
+            (own > left).then_some((&**name, left))
+        })
     }
 
     /// The same question with nothing promised to others.

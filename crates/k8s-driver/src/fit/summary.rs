@@ -32,7 +32,10 @@ pub fn summary(cluster: &ClusterState<'_>) -> Summary {
     let machines = || cluster.machines.values().chain(&future);
     let open = || machines().filter(|machine| machine.is_open());
     let offered = open().flat_map(|machine| machine.offers.keys().cloned());
-    let names: BTreeSet<Arc<str>> = offered.chain([CPU, MEMORY, PODS].map(Arc::from)).collect();
+    let names: BTreeSet<Arc<str>> = offered
+        .chain(cluster.devices.dynamic.iter().cloned())
+        .chain([CPU, MEMORY, PODS].map(Arc::from))
+        .collect();
     let question = Question::of_pods(cluster, &future, names);
     let names = &question.names;
     let zero = || vec![0_u64; names.len()];
@@ -65,7 +68,15 @@ pub fn summary(cluster: &ClusterState<'_>) -> Summary {
     let others = names.iter().zip(total.iter().zip(&free));
     let mut others: Vec<(&str, u64)> = others
         .filter(|(name, (total, _))| is_other(name) && **total > 0)
-        .map(|(name, (_, free))| (&**name, *free))
+        .filter_map(|(name, (_, free))| match cluster.devices.limits.get(name) {
+            None => Some((&**name, *free)),
+            Some(0) => None,
+            Some(limit) => {
+                let pods = cluster.pods.all().filter(|pod| pod.refusal().is_none());
+                let taken = pods.map(|pod| cluster.devices.taken(pod.footprint(), name));
+                Some((&**name, taken.fold(*limit, u64::saturating_sub).min(*free)))
+            }
+        })
         .collect();
     // Devices first: they tell clusters apart.
     others.sort_by_key(|(name, _)| (!name.contains('/'), *name));

@@ -169,6 +169,12 @@ impl Mover<'_> {
             None if receives => placement::spread_like(template, &labels),
             None => placement::like(template),
         };
+        let mut shared = self
+            .confinement
+            .groups(&template["spec"]["securityContext"], receives);
+        if let Some(policy) = &self.access.policy {
+            shared[super::templates::CHANGE_POLICY] = policy.clone();
+        }
         let own = json!({
             "containers": [{"name": "mover", "image": image, "imagePullPolicy": "IfNotPresent",
                 "command": ["krake-node", "mover", verb(side)],
@@ -176,7 +182,7 @@ impl Mover<'_> {
                 "resources": {"requests": {"cpu": "10m", "memory": "64Mi"}, "limits": {"memory": "1Gi"}},
                 "securityContext": context, "volumeMounts": mounts}],
             "volumes": volumes,
-            "securityContext": self.confinement.groups(&template["spec"]["securityContext"], receives),
+            "securityContext": shared,
             "imagePullSecrets": template["spec"]["imagePullSecrets"],
             "automountServiceAccountToken": false,
             "enableServiceLinks": false,

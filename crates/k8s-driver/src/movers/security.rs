@@ -59,6 +59,8 @@ pub(crate) struct Access {
     pub(crate) is_read_only: bool,
     /// The SELinux options of the pods that use the claims.
     pub(crate) label: Option<Value>,
+    /// Their `seLinuxChangePolicy`. Pods that differ in it cannot share a volume.
+    pub(crate) policy: Option<Value>,
     /// Whether there is no such pod now. That is no reason to replace a sender that works.
     pub(crate) is_guessed: bool,
 }
@@ -78,6 +80,7 @@ impl Confinement {
             return Access {
                 is_read_only,
                 label: None,
+                policy: None,
                 is_guessed,
             };
         }
@@ -86,13 +89,17 @@ impl Confinement {
                 .filter(|it| it["level"].is_string())
                 .cloned()
         };
-        let label = label_of(users.first().copied().unwrap_or(next));
+        let first = users.first().copied().unwrap_or(next);
+        let label = label_of(first);
         let is_read_only = users
             .iter()
             .any(|one| label.is_none() || label_of(one) != label);
         Access {
             is_read_only,
             label: label.filter(|_| !is_read_only),
+            policy: setting(first, super::templates::CHANGE_POLICY)
+                .filter(|_| !is_read_only)
+                .cloned(),
             is_guessed: users.is_empty(),
         }
     }

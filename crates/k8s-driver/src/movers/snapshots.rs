@@ -2,10 +2,12 @@
 
 use std::time::{Duration, Instant};
 
+use krake_model::keys::SNAPSHOTS;
 use krake_model::{Timestamp, Viewed as _};
 use krake_mover::control::{Order, Status};
 use krake_workload::data::CLAIM;
 use krake_workload::requests::amounts;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::claims::quantity;
@@ -21,6 +23,21 @@ const TROUBLE_MIN: Duration = Duration::from_secs(10);
 /// The CSI drivers whose snapshots are archives of a directory that is still being written.
 const ARCHIVING: [&str; 2] = ["nfs.csi.k8s.io", "hostpath.csi.k8s.io"];
 
+/// The CSI drivers of clouds that allow only six snapshots of a disk in an hour.
+const LIMITED: [&str; 2] = ["pd.csi.storage.gke.io", "dobs.csi.digitalocean.com"];
+const LIMITED_SPACING: Duration = Duration::from_secs(600);
+/// After so many failed snapshots of a volume that has never had one, its standby uses pauses.
+const FAILURES_MAX: u32 = 3;
+
+/// The annotation [`SNAPSHOTS`] of a claim.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Experience {
+    pub(crate) class: String,
+    /// Why its snapshots do not work. `None` once one has worked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) failure: Option<String>,
+}
+
 /// Why the snapshots of a class do not show one instant, as the rest of a sentence about it.
 pub(crate) fn why_torn(class: &Value) -> Option<String> {
     let driver = ARCHIVING.iter().find(|name| class["driver"] == **name)?;
@@ -35,6 +52,8 @@ pub(crate) struct Class {
     pub(crate) name: String,
     /// Its CSI driver.
     pub(crate) driver: String,
+    /// The least time between two snapshots of a volume.
+    pub(crate) spacing: Duration,
 }
 
 impl Class {
@@ -46,6 +65,10 @@ impl Class {
         let own = Self {
             name: class.view().name().to_owned(),
             driver: class["driver"].as_str().unwrap_or_default().to_owned(),
+            spacing: match LIMITED.iter().any(|name| class["driver"] == *name) {
+                true => LIMITED_SPACING,
+                false => Duration::ZERO,
+            },
         };
         let why = "has `deletionPolicy: Retain`, so each refresh would leave a snapshot behind";
         (class["deletionPolicy"] == "Delete")
@@ -59,6 +82,11 @@ impl Class {
         ["volume", "volume.beta"].iter().any(|prefix| {
             annotations[format!("{prefix}.kubernetes.io/storage-provisioner")] == self.driver
         })
+    }
+
+    /// What is known of its snapshots of a claim.
+    pub(crate) fn experience(&self, claim: &Value) -> Option<Experience> {
+        super::noted(claim, SNAPSHOTS).filter(|one: &Experience| one.class == self.name)
     }
 
     pub(crate) fn snapshot(&self, name: &str, claim: &Value) -> Value {
@@ -96,6 +124,8 @@ pub(crate) struct Refreshes {
     /// When the last refresh ended, how long it took, and the order of its sender.
     ended: Option<(Instant, Duration, Order)>,
     troubled_since: Option<Instant>,
+    /// The failed snapshots of a volume that has never had one.
+    failures: u32,
 }
 
 fn interval(order: &Order) -> Duration {
@@ -114,7 +144,8 @@ pub(crate) fn is_unproven(snapshot: &Value, order: &Order) -> bool {
 impl Refreshes {
     /// Whether the next snapshot is due. A restart of the application may have emptied its disk, and
     /// the user waits for the refresh after a confirmation or a hold.
-    pub(crate) fn is_due(&self, order: &Order, now: Instant) -> bool {
+    /// Two snapshots are at least `spacing` apart.
+    pub(crate) fn is_due(&self, order: &Order, spacing: Duration, now: Instant) -> bool {
         let news = |order: &Order| {
             let start: Option<Timestamp> = order.starts.iter().flatten().last().copied();
             (
@@ -125,10 +156,12 @@ impl Refreshes {
         self.ended.as_ref().is_none_or(|(at, took, before)| {
             let (every, (old, new)) = (interval(order), (news(before), news(order)));
             let rest = every.saturating_sub(*took).max(every / 4);
-            now - *at >= rest
+            let is_wanted = now - *at >= rest
+                || self.failures > 0
                 || new.0 > old.0
                 || new.1 && !old.1
-                || before.is_held() && !order.is_held()
+                || before.is_held() && !order.is_held();
+            is_wanted && now - *at + *took >= spacing
         })
     }
 
@@ -148,6 +181,18 @@ impl Refreshes {
             self.status = Some(status.clone());
         }
         status.is_done || has_lasted(interval(order).max(2 * TROUBLE_MIN))
+    }
+
+    /// Notes whether a snapshot of a volume has failed that has never had one. Returns whether to
+    /// give them up.
+    pub(crate) const fn count(&mut self, has_failed: bool) -> bool {
+        let gives_up = has_failed && self.failures + 1 >= FAILURES_MAX;
+        self.failures = if has_failed && !gives_up {
+            self.failures + 1
+        } else {
+            0
+        };
+        gives_up
     }
 
     /// Notes the end of a refresh.
@@ -182,5 +227,24 @@ mod tests {
             let snapshot = json!({"metadata": {"creationTimestamp": at(taken)}});
             assert_eq!(is_unproven(&snapshot, &order), expected);
         }
+    }
+
+    #[test]
+    fn snapshots_keep_the_distance_that_a_cloud_demands() {
+        let class = json!({"driver": "pd.csi.storage.gke.io", "deletionPolicy": "Delete"});
+        let spacing = Class::read(&class).unwrap().spacing;
+        let (mut refreshes, order, now) = (Refreshes::default(), Order::default(), Instant::now());
+        let seconds = Duration::from_secs;
+        refreshes.end(&order, seconds(20), now);
+        assert!(refreshes.is_due(&order, Duration::ZERO, now));
+        assert!(!refreshes.is_due(&order, spacing, now + seconds(579)));
+        assert!(refreshes.is_due(&order, spacing, now + seconds(580)));
+    }
+
+    #[test]
+    fn only_three_failures_in_a_row_end_the_snapshots() {
+        let mut refreshes = Refreshes::default();
+        let ends = [true, true, false, true, true, true].map(|failed| refreshes.count(failed));
+        assert_eq!(ends, [false, false, false, false, false, true]);
     }
 }

@@ -19,6 +19,10 @@ const MESH_PORTS: [&str; 2] = [
     "traffic.sidecar.istio.io/excludeInboundPorts",
     "config.linkerd.io/skip-inbound-ports",
 ];
+/// The field of a pod that says how its volumes get their SELinux label.
+pub(crate) const CHANGE_POLICY: &str = "seLinuxChangePolicy";
+/// From this minor version on, Kubernetes keeps that field.
+const CHANGE_POLICY_MINOR: u32 = 33;
 /// SELinux has so many categories.
 const CATEGORIES: u32 = 1024;
 
@@ -95,17 +99,32 @@ fn level_of(namespace: &str) -> String {
 }
 
 /// Gives the pods an SELinux level that movers can share. Without one, the runtime draws a level
-/// for each pod, and relabels the volumes with it.
-pub(crate) fn add_level(manifest: &mut Value, namespace: &str, live: &Value, restarts: bool) {
-    const PATH: [&str; 4] = ["spec", "securityContext", "seLinuxOptions", "level"];
-    let level = level_of(namespace);
-    let present = template_of(live).map(|template| PATH.iter().fold(template, |at, key| &at[*key]));
-    let is_wanted = restarts || present.is_some_and(|present| *present == level);
-    let template = template_mut(manifest).filter(|one| one["spec"]["os"]["name"] != "windows");
-    if let Some(template) = template.filter(|_| is_wanted)
-        && let Some(own @ Value::Null) = entry(template, &PATH)
+/// for each pod, and relabels the volumes with it. `minor` is the version of Kubernetes.
+pub(crate) fn add_level(
+    manifest: &mut Value,
+    namespace: &str,
+    live: &Value,
+    (restarts, minor): (bool, u32),
+) {
+    let mut add = |path: &[&str], value: &str| {
+        let present =
+            template_of(live).map(|template| path.iter().fold(template, |at, key| &at[*key]));
+        let is_wanted = restarts || present.is_some_and(|present| present == value);
+        let template = template_mut(manifest)
+            .filter(|one| is_wanted && one["spec"]["os"]["name"] != "windows");
+        let own = template.and_then(|template| entry(template, path));
+        own.filter(|own| own.is_null())
+            .map(|own| *own = value.into())
+            .is_some()
+    };
+    // Otherwise the kubelet may mount the volume with this level, and then holds back each pod
+    // without it, such as that of a backup operator.
+    if add(
+        &["spec", "securityContext", "seLinuxOptions", "level"],
+        &level_of(namespace),
+    ) && minor >= CHANGE_POLICY_MINOR
     {
-        *own = level.into();
+        add(&["spec", "securityContext", CHANGE_POLICY], "Recursive");
     }
 }
 

@@ -14,7 +14,7 @@ use crate::{Config, ConfigError};
 const TEXT_BYTES_MAX: usize = 253;
 /// The largest number of namespaces in `site.home_for`. Every node has them in memory.
 const HOME_FOR_MAX: usize = 200;
-/// The most watts of a core, a GiB or a GPU. A larger number has the wrong unit.
+/// The most watts of a core, a GiB or a device. A larger number has the wrong unit.
 const WATTS_MAX: f64 = 10_000.0;
 /// The longest wait that can be configured.
 const DURATION_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -102,6 +102,16 @@ impl Config {
             if !(0.0..=WATTS_MAX).contains(&watts) {
                 let problem = format!("is {watts}: it must be between 0 and {WATTS_MAX}");
                 return Err(ConfigError::Invalid { key, problem });
+            }
+        }
+        for (name, watts) in &self.watts.devices {
+            if !(0.0..=WATTS_MAX).contains(watts) {
+                let problem =
+                    format!("has \"{name}\" = {watts}: it must be between 0 and {WATTS_MAX}");
+                return Err(ConfigError::Invalid {
+                    key: "watts",
+                    problem,
+                });
             }
         }
         let is_name = |name: &String| {
@@ -297,6 +307,7 @@ impl Config {
         self.check_metric_sources()?;
         self.check_waits()?;
         self.check_texts()?;
+        self.device_limits()?;
         self.capacity_limit().map(|_| ())
     }
 

@@ -123,7 +123,7 @@ pub struct Config {
     pub grid: GridConfig,
     /// Upper limits of the capacity that the site offers of each backend.
     pub capacity: CapacityConfig,
-    /// The power of a core, a GiB and a GPU, for estimates of energy.
+    /// The power of a core, a GiB and each device, for estimates of energy.
     pub watts: krake_savings::Watts,
     /// The metrics with which the operator steers the site's power.
     pub power: PowerConfig,
@@ -318,7 +318,7 @@ fn default_backend_name() -> String {
 
 /// `[capacity]`.
 #[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
+#[serde(default)]
 pub struct CapacityConfig {
     /// A quantity such as `64` or `500m`.
     pub cpu: Option<String>,
@@ -326,6 +326,9 @@ pub struct CapacityConfig {
     pub memory: Option<String>,
     /// A count.
     pub pods: Option<u64>,
+    /// The most devices of this resource that the federation's pods may request. With 0, the site offers none.
+    #[serde(flatten)]
+    pub devices: BTreeMap<String, Value>,
 }
 
 /// `[power]`.
@@ -510,8 +513,17 @@ impl Config {
         let keys = keys()
             .map(|(key, _)| *key)
             .filter(|key| !key.starts_with("gateway.") && !key.starts_with("grid."));
+        let devices = [
+            ("capacity", self.capacity.devices != other.capacity.devices),
+            ("watts", self.watts.devices != other.watts.devices),
+        ];
         keys.filter(|key| !matches!(*key, "metrics" | "metric_sources"))
             .filter(|key| value_at(&before, key) != value_at(&after, key))
+            .chain(
+                devices
+                    .into_iter()
+                    .filter_map(|(key, differs)| differs.then_some(key)),
+            )
             .collect()
     }
 
@@ -532,6 +544,26 @@ impl Config {
             memory_bytes: read("capacity.memory", &self.capacity.memory, parse_quantity)?,
             pods: self.capacity.pods.unwrap_or(u64::MAX),
         })
+    }
+
+    /// The most devices of each resource that the site offers of each backend.
+    ///
+    /// # Errors
+    /// When one is no count.
+    pub fn device_limits(&self) -> Result<BTreeMap<std::sync::Arc<str>, u64>, ConfigError> {
+        let read = |(name, value): (&String, &Value)| {
+            let count = match value {
+                Value::String(text) => text.parse().ok(),
+                other => other.as_integer().and_then(|count| count.try_into().ok()),
+            };
+            let problem = || format!("has \"{name}\" = {value}: write a whole number from 0");
+            let invalid = || ConfigError::Invalid {
+                key: "capacity",
+                problem: problem(),
+            };
+            Ok((name.as_str().into(), count.ok_or_else(invalid)?))
+        };
+        self.capacity.devices.iter().map(read).collect()
     }
 
     /// The configured metric values of the site and, as `BACKEND/METRIC`, of its backends.

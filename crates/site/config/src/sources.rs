@@ -83,7 +83,7 @@ const OF_NODE: &[(&str, &str)] = &[
     ),
     (
         "backends",
-        "Array of {name, kind, kubeconfig, context, real_names, reserved_names, namespace_template, pod_security, pod_rights, allowed_rights, allowed_cluster_roles, namespaces, cluster_scoped_kinds, denied_kinds, allowed_external_ips, allowed_priority_classes, labels, metrics, lost_after, grows_to, shells, keep_volumes_for, images, transfers, transfer_rate, mover_image, snapshot_class}; pod_rights is any, baseline or strict; allowed_rights are such as \"update configmaps\"; grows_to is {cpu, memory, machine = {cpu, memory}} of a cluster that adds machines by itself; kind is kubernetes, openstack or vsphere, and docs/backends/ has the keys of each",
+        "Array of {name, kind, kubeconfig, context, real_names, reserved_names, namespace_template, pod_security, pod_rights, allowed_rights, allowed_cluster_roles, namespaces, cluster_scoped_kinds, denied_kinds, allowed_external_ips, allowed_priority_classes, labels, metrics, lost_after, grows_to, shells, keep_volumes_for, images, transfers, transfer_rate, mover_image, snapshot_class, snapshot_interval, guard_namespace}; pod_rights is any, baseline or strict; allowed_rights are such as \"update configmaps\"; grows_to is {cpu, memory, machine = {cpu, memory}} of a cluster that adds machines by itself; kind is kubernetes, openstack or vsphere, and docs/backends/ has the keys of each",
     ),
     (
         "metrics",
@@ -331,13 +331,30 @@ pub fn value_at<'a>(tree: &'a Table, key: &str) -> Option<&'a Value> {
     }
 }
 
+/// The section and the resource of a key such as `capacity.nvidia.com/gpu`.
+fn of_device(key: &str) -> Option<[&str; 2]> {
+    let (section, name) = key.split_once('.')?;
+    let name = name.trim_matches('"');
+    let is_part = |part: &str| {
+        !part.is_empty()
+            && part
+                .chars()
+                .all(|one| one.is_ascii_alphanumeric() || "-_.".contains(one))
+    };
+    let is_device = name
+        .split_once('/')
+        .is_some_and(|(domain, own)| is_part(domain) && is_part(own));
+    (matches!(section, "capacity" | "watts") && is_device).then_some([section, name])
+}
+
 /// Whether `key` is a whole key, or lies inside one that holds a table (`metrics.carbon`).
 fn is_leaf(key: &str) -> bool {
-    keys().any(|(known, _)| {
-        key == *known
-            || (matches!(*known, "metrics" | "site.labels" | "peers.contacts")
-                && key.starts_with(&format!("{known}.")))
-    })
+    of_device(key).is_some()
+        || keys().any(|(known, _)| {
+            key == *known
+                || (matches!(*known, "metrics" | "site.labels" | "peers.contacts")
+                    && key.starts_with(&format!("{known}.")))
+        })
 }
 
 fn unknown(key: &str, origin: &str) -> ConfigError {
@@ -348,7 +365,10 @@ fn unknown(key: &str, origin: &str) -> ConfigError {
     ConfigError::UnknownKey {
         key: key.to_owned(),
         origin: origin.to_owned(),
-        suggestion: nearest(key, known).map(str::to_owned),
+        suggestion: match key {
+            "capacity.gpu" | "capacity.gpus" => Some("capacity.\"nvidia.com/gpu\"".to_owned()),
+            _ => nearest(key, known).map(str::to_owned),
+        },
     }
 }
 
@@ -386,7 +406,7 @@ pub fn set(tree: &mut Table, key: &str, text: &str, origin: &str) -> Result<(), 
         value
     };
     check_source_keys(key, &value, origin)?;
-    let mut parts: Vec<&str> = key.split('.').collect();
+    let mut parts = of_device(key).map_or_else(|| key.split('.').collect(), Vec::from);
     let Some(last) = parts.pop() else {
         return Err(unknown(key, origin));
     };

@@ -63,6 +63,31 @@ fn flags_win_over_environment_and_environment_over_file() {
 }
 
 #[test]
+fn any_device_has_a_limit_and_watts() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("node.toml");
+    let text = "site.name = 'a'\n[capacity]\n'nvidia.com/gpu' = 2\n[watts]\n'nvidia.com/mig-1g.5gb' = 40\n";
+    std::fs::write(&file, text).unwrap();
+    let load = |flags: &[(&str, &str)]| Config::load(Some(&file), vec![], &variables(flags));
+    let config = load(&[("capacity.amd.com/gpu", "\"0\"")]).unwrap();
+    let limits = [("amd.com/gpu".into(), 0), ("nvidia.com/gpu".into(), 2)];
+    assert_eq!(config.device_limits().unwrap(), limits.into());
+    assert_eq!(
+        config.watts.devices,
+        [("nvidia.com/mig-1g.5gb".to_owned(), 40.0)].into()
+    );
+    assert_eq!(config.changed_keys(&load(&[]).unwrap()), ["capacity"]);
+    for (key, value, says) in [
+        ("capacity.nvidia.com/gpu", "1.5", "a whole number"),
+        ("watts.nvidia.com/gpu", "-1", "between 0 and"),
+        ("capacity.gpu", "1", "nvidia.com/gpu"),
+    ] {
+        let said = load(&[(key, value)]).unwrap_err().to_string();
+        assert!(said.contains(says), "{said}");
+    }
+}
+
+#[test]
 fn bad_configurations_say_what_to_do() {
     let error = |flags: &[(&str, &str)]| {
         Config::load(None, vec![], &variables(flags))

@@ -85,6 +85,14 @@ const NOTES: &[(&str, &str)] = &[
         "Any other key (quantity; optional) A further resource of a new machine, such as `\"nvidia.com/gpu\"`.",
     ),
     (
+        "capacity.devices",
+        "Any device, such as `\"nvidia.com/gpu\"` (integer; optional) Offer at most this many at each backend. With `0`, the site offers none.",
+    ),
+    (
+        "watts.devices",
+        "Any device, such as `\"nvidia.com/mig-1g.10gb\"` (number; optional) Estimated watts of one. By default, a resource that ends in `/gpu` draws `gpu`, a MIG slice its sevenths of that, and any other device nothing.",
+    ),
+    (
         "metric_sources.metrics.NAME.query",
         "(string; required) The query, in the language of the source.",
     ),
@@ -163,7 +171,7 @@ impl Types {
             ("bool", _) => "boolean",
             ("u16" | "u32" | "u64" | "usize", _) => "integer",
             ("f64", _) => "number",
-            ("Duration", _) => "duration",
+            ("Duration" | "DrainTime", _) => "duration",
             ("PathBuf", _) => "path",
             ("IpAddr", _) => "IP address",
             ("SocketAddr", _) => "`IP:PORT`",

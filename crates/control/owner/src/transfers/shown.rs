@@ -353,9 +353,25 @@ fn current(app: &StoredApp, memory: &Memory, world: &dyn World) -> Option<Said> 
     let waits = held
         .as_ref()
         .map_or_else(String::new, |one| format!("; {}", one.text(app)));
+    let sender = memory.transfers.newest(standby, &standby.from);
+    let spacing = Duration::from_millis(sender.and_then(|one| one.spacing_millis).unwrap_or(0));
+    let waits = match sender.and_then(|one| one.fallback.as_ref()) {
+        Some(fallback) if delay.is_none() => format!("{waits}; {fallback}"),
+        _ if spacing > policy.every => format!(
+            "{waits}; the storage at {} takes only one snapshot in {} s",
+            standby.from,
+            spacing.as_secs()
+        ),
+        _ => waits,
+    };
     let (reason, trouble) = if age > policy.max_loss {
         (Reason::TooOld, ", which is older than `standby.maxLoss`")
-    } else if age > warning_age(policy) {
+    } else if spacing >= policy.max_loss {
+        (
+            Reason::Aging,
+            ", but `standby.maxLoss` is too short for its refreshes",
+        )
+    } else if age > warning_age(policy) + spacing.saturating_sub(policy.every) / 2 {
         (
             Reason::Aging,
             ", and will soon be older than `standby.maxLoss`",

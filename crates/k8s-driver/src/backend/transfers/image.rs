@@ -7,7 +7,6 @@ use serde_json::json;
 
 use super::Moving;
 use crate::backend::Inner;
-use crate::leases::guard_image;
 use crate::movers::MANUAL;
 
 /// How long an answer is used. A refusal ends sooner, because an operator may be mending it.
@@ -62,7 +61,7 @@ impl Inner {
         self.load().await?;
         let image = match chosen {
             Some(image) => Some(image),
-            None => match guard_image(&self.cluster).await {
+            None => match self.guard_image().await {
                 Err(error) if !error.code.is_temporary() => None,
                 found => found?,
             },

@@ -272,7 +272,13 @@ impl<'a> Round<'a> {
             others.extend(controllers.iter().map(|one| &**one));
         }
         let mut next = manifest_of(order, part).clone();
-        add_level(&mut next, &order.workload.app.namespace, &Value::Null, true);
+        let minor = self.inner.cluster.minor().await?;
+        add_level(
+            &mut next,
+            &order.workload.app.namespace,
+            &Value::Null,
+            (true, minor),
+        );
         let mover = Mover {
             order,
             part,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use krake_driver::BackendError;
 use krake_model::command::Action;
 use krake_model::keys::ARRIVED;
-use krake_model::transfer::{Alarm, Shape, Stage, TransferReport};
+use krake_model::transfer::{Alarm, Problem, Shape, Stage, TransferReport};
 use krake_model::{Timestamp, Viewed as _};
 use krake_mover::control::{DATA_PORT, Order, PAUSE_PORT, Proof, Status, Task};
 use kube::api::ObjectMeta;
@@ -34,6 +34,16 @@ enum Source<'a> {
     Snapshots(Class, &'a Value),
     /// Nothing, until the application has stopped.
     Later,
+}
+
+impl Source<'_> {
+    /// The least time between two snapshots, if there is one.
+    fn spacing(&self) -> Option<std::time::Duration> {
+        match self {
+            Self::Snapshots(class, _) => Some(class.spacing).filter(|one| !one.is_zero()),
+            _ => None,
+        }
+    }
 }
 
 impl Round<'_> {
@@ -77,7 +87,7 @@ impl Round<'_> {
                 .iter()
                 .filter(|one| volumes.contains_key(one.view().name()) && !one.view().is_deleted()),
         );
-        let source = self
+        let (source, fallback) = self
             .source(&usable, volumes.len(), !pods.is_empty())
             .await?;
         let doubt = self.doubt(&usable);
@@ -100,6 +110,7 @@ impl Round<'_> {
             proof: transfer.refresh.and(proof),
             ..self.sender_order(part, task, &usable, &pods)
         };
+        let spacing = source.spacing();
         let answers = match source {
             Source::Snapshots(class, claim) if refreshes => {
                 vec![
@@ -126,15 +137,42 @@ impl Round<'_> {
         };
         let mut report = report::sum(&transfer.id, &answers, obstacle);
         if transfer.stage == Stage::Standby && pauses {
-            self.ask_for_sidecars();
-            self.inner.look_at_sidecars(order.workload.uid).await;
-            let problem = report.problem.as_mut();
-            if let Some(problem) = problem.filter(|_| answers.iter().all(Result::is_ok)) {
-                problem.message.extend(self.lacking_sidecar(&pods).await?);
-            }
+            let has_answers = answers.iter().all(Result::is_ok);
+            self.report_pauses(&mut report, &pods, has_answers, fallback)
+                .await?;
         }
+        report.spacing_millis = spacing.map(|one| one.as_millis() as u64);
         (report.volumes, report.doubt) = (volumes, doubt);
         Ok(report)
+    }
+
+    /// Sees to the sidecars of a standby that pauses its pods, and reports what they lack. `fallback`
+    /// says why it takes no snapshots.
+    async fn report_pauses(
+        &self,
+        report: &mut TransferReport,
+        pods: &[&Value],
+        has_answers: bool,
+        fallback: Option<String>,
+    ) -> Result<(), BackendError> {
+        self.ask_for_sidecars();
+        self.inner.look_at_sidecars(self.order.workload.uid).await;
+        if let Some(problem) = report.problem.as_mut().filter(|_| has_answers) {
+            problem.message.extend(self.lacking_sidecar(pods).await?);
+        }
+        report.fallback = fallback.map(|why| format!("refreshes pause its pods, because {why}"));
+        if let Some(why) = &report.fallback
+            && pods.iter().any(|pod| sidecar::of(pod).is_none())
+        {
+            let message = format!(
+                "{why}. The pods get the sidecar for that with their next rollout, such as `kubectl rollout restart`; see {MANUAL}"
+            );
+            report.problem = Some(Problem {
+                message,
+                is_permanent: false,
+            });
+        }
+        Ok(())
     }
 
     /// The order for the sender of a part. `pods` are those that write the claims of a standby.
@@ -174,21 +212,24 @@ impl Round<'_> {
         Ok(Some(format!("; {why}: see {MANUAL}")))
     }
 
-    /// What the senders read now. `claims` are the usable ones of so many volumes.
+    /// What the senders read now, and why snapshots do not work where they should. `claims` are the
+    /// usable ones of so many volumes.
     async fn source<'a>(
         &self,
         claims: &[&'a Value],
         volumes: usize,
         is_mounted: bool,
-    ) -> Result<Source<'a>, BackendError> {
+    ) -> Result<(Source<'a>, Option<String>), BackendError> {
         let transfer = &self.order.transfer;
         let class = match transfer.refresh {
             Some(_) => self.inner.snapshot_class().await?,
             None => None,
         };
+        let mut fallback = None;
         let snapshots = match (class, claims) {
             (Some(Ok(class)), [claim]) if volumes == 1 && class.serves(claim) => {
-                Ok((class, *claim))
+                fallback = self.why_no_snapshots(&class, claim).await?;
+                fallback.clone().map_or(Ok((class, *claim)), Err)
             }
             _ if volumes > 1 => Err("snapshots need an application with one volume".to_owned()),
             (Some(Ok(class)), _) => Err(format!(
@@ -203,13 +244,16 @@ impl Round<'_> {
             .find(|one| transfer.is_cold || is_exclusive(one));
         let pauses = snapshots.is_err() && once.is_none();
         if transfer.refresh.is_some() && !claims.is_empty() {
-            self.remembered(|one| one.pauses.replace(pauses));
+            self.remembered(|one| {
+                one.falls_back = fallback.is_some();
+                one.pauses.replace(pauses)
+            });
         }
         let once =
             once.map(|claim| format!("claim `{}` cannot be mounted twice", claim.view().name()));
         let why = match (transfer.stage, snapshots, once) {
             (Stage::Standby | Stage::Fencing, Ok((class, claim)), _) => {
-                return Ok(Source::Snapshots(class, claim));
+                return Ok((Source::Snapshots(class, claim), None));
             }
             (Stage::Standby | Stage::Fencing, Err(why), Some(once)) => {
                 format!("no standby is possible: {once}, and {why}; see {MANUAL}")
@@ -220,9 +264,9 @@ impl Round<'_> {
                 )
             }
             (stage, _, Some(_)) if stage == Stage::Precopy || is_mounted => {
-                return Ok(Source::Later);
+                return Ok((Source::Later, None));
             }
-            _ => return Ok(Source::Volumes { pauses }),
+            _ => return Ok((Source::Volumes { pauses }, fallback)),
         };
         self.stop_sending().await?;
         Err(refused(why))

@@ -87,7 +87,8 @@ impl Inner {
         }
         restarts |= has_sidecar != had_sidecar;
         if self.cluster.known(CONSTRAINTS.0, CONSTRAINTS.1).is_none() {
-            templates::add_level(manifest, &workload.app.namespace, &live, restarts);
+            let minor = self.cluster.minor().await?;
+            templates::add_level(manifest, &workload.app.namespace, &live, (restarts, minor));
         }
         built.note(manifest);
         Ok(())
@@ -128,11 +129,13 @@ impl Inner {
         }
         let needs_pause = self.needs_pause(workload).await?;
         let proven = self.moving.lock().proven_image(place);
+        // The user has expected snapshots, which need no restart.
+        let waits = !is_rollout && self.moving.lock().falls_back(workload.uid);
         Ok(match sidecar::of(live) {
             Some(_) if is_rollout && needs_pause == Some(false) => None,
             Some(_) if is_rollout && proven.is_some() => proven,
             Some(present) => present["image"].as_str().map(str::to_owned),
-            None if needs_pause != Some(true) => None,
+            None if needs_pause != Some(true) || waits => None,
             None if proven.is_none() && (live.is_null() || live.view().is_deleted()) => {
                 self.mover_image().await.ok().and_then(Result::ok)
             }
@@ -239,7 +242,7 @@ impl Round<'_> {
         });
         let due = self.remembered(|one| {
             let has_waited = one.reapplied_at.is_none_or(|at| at.elapsed() > RETRY_PAUSE);
-            (lacks_one && has_waited && one.proven_image.is_some())
+            (lacks_one && has_waited && !one.falls_back && one.proven_image.is_some())
                 .then(|| one.reapplied_at = Some(Instant::now()))
         });
         if due.is_some() {

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use krake_driver::{BackendError, Code};
-use krake_model::keys::TRANSFER;
+use krake_model::keys::{SNAPSHOTS, TRANSFER};
 use krake_model::{Timestamp, Viewed as _};
 use krake_mover::control::Order;
 use kube::api::ListParams;
@@ -20,7 +20,7 @@ use crate::cluster::call_unless;
 use crate::movers::pods::is_running;
 use crate::movers::report::Answer;
 use crate::movers::snapshots::{
-    CLASS, Class, GROUP, Refreshes, SNAPSHOT, clone_of, is_clone, is_unproven,
+    CLASS, Class, Experience, GROUP, Refreshes, SNAPSHOT, clone_of, is_clone, is_unproven,
 };
 use crate::movers::{MANUAL, busy, named, refused};
 
@@ -37,6 +37,8 @@ const PROVISIONING_SECONDS: i64 = 600;
 const DELETED_MAX: usize = 2;
 /// The snapshot controller retries, so its errors count only after so many seconds.
 const ERROR_SECONDS: i64 = 15;
+/// After so many seconds of errors, a snapshot has failed, unless its volume has had one before.
+const TRIAL_SECONDS: i64 = 40;
 /// Until so many seconds, or the interval of refreshes, it is normal that the storage is busy.
 const PATIENCE_SECONDS: i64 = 120;
 /// After so many seconds without a sender, another snapshot is tried.
@@ -121,6 +123,11 @@ impl Inner {
             )));
         }
         let class = named(&classes, name).map_or(Err("does not exist".to_owned()), Class::read);
+        let spacing = self.moving.lock().policy.snapshot_interval;
+        let class = class.map(|class| Class {
+            spacing: spacing.unwrap_or(class.spacing),
+            ..class
+        });
         Ok(class.map_err(|why| format!("the VolumeSnapshotClass `{name}` {why}")))
     }
 
@@ -234,6 +241,39 @@ impl Round<'_> {
         Ok(())
     }
 
+    /// Notes on a claim whether its snapshots work, so that a restart of the node changes nothing.
+    async fn note(
+        &self,
+        class: &Class,
+        claim: &Value,
+        failure: Option<String>,
+    ) -> Result<(), BackendError> {
+        let class = class.name.clone();
+        let note = json!(Experience { class, failure }).to_string();
+        let patch = json!({"metadata": {"annotations": {SNAPSHOTS: note}}});
+        let api = self.inner.api_of(CLAIMS, Some(self.place)).await?;
+        merge(&api, claim.view().name(), &patch).await
+    }
+
+    /// Why a claim gets no snapshots, although the driver of the class has provisioned it.
+    pub(super) async fn why_no_snapshots(
+        &self,
+        class: &Class,
+        claim: &Value,
+    ) -> Result<Option<String>, BackendError> {
+        if let Some(experience) = class.experience(claim) {
+            return Ok(experience.failure);
+        }
+        let Some(name) = claim["spec"]["volumeName"].as_str() else {
+            return Ok(None);
+        };
+        let api = self.inner.core("PersistentVolume", None).await?;
+        let volume = json!(call_unless(404, "reading a volume", api.get(name)).await?);
+        // The claim of a migrated in-tree volume names the CSI driver, too.
+        let is_foreign = !volume.is_null() && volume["spec"]["csi"].is_null();
+        Ok(is_foreign.then(|| format!("the volume `{name}` is no CSI volume")))
+    }
+
     /// Takes the next step of a refresh. `order` is that for a sender of the claim itself.
     pub(super) async fn refresh(&self, class: &Class, claim: &Value, order: Order) -> Answer {
         self.remembered(|one| Some(std::mem::replace(&mut one.may_have_snapshots, true)));
@@ -242,6 +282,10 @@ impl Round<'_> {
         let patience = PATIENCE_SECONDS.max(every as i64);
         let last = || self.refreshes(|all| all.status.clone()).flatten();
         let has_capture = self.order.captured_at.is_some();
+        // The last capture also tells a node that has restarted.
+        let is_allowed = (self.order.captured_at).is_none_or(|at| {
+            u128::from(crate::meter::now().millis_since(at)) >= class.spacing.as_millis()
+        });
         let is_unfit =
             |one: &Value| one.view().is_deleted() || has_capture && is_unproven(one, &order);
         let current = all.iter().find(|one| !is_unfit(one));
@@ -256,7 +300,10 @@ impl Round<'_> {
                         "the storage has not deleted the snapshot or clone `{name}`; see {MANUAL}"
                     )));
                 }
-                None if self.refreshes(|all| all.is_due(&order, now)) == Some(true) => {
+                None if self.refreshes(|all| all.is_due(&order, class.spacing, now))
+                    == Some(true)
+                    && is_allowed =>
+                {
                     let (id, time) = (&self.order.transfer.id, jiff::Timestamp::now());
                     let name = format!("krake-{id}-{}", time.as_second());
                     self.create(SNAPSHOT, class.snapshot(&name, claim), "")
@@ -269,6 +316,8 @@ impl Round<'_> {
         let (name, age) = (snapshot.view().name(), age(snapshot));
         let error = snapshot["status"]["error"]["message"].as_str();
         let error = error.filter(|_| snapshot["status"]["readyToUse"] != true);
+        let is_ready = snapshot["status"]["readyToUse"] == true;
+        let is_trial = class.experience(claim).is_none();
         let answer = self.read_snapshot(snapshot, claim, &order).await;
         let is_over = match &answer {
             Ok(Some(status)) => {
@@ -282,8 +331,26 @@ impl Round<'_> {
             {
                 false
             }
-            _ => age > error.map_or(LIMIT_SECONDS, |_| patience),
+            _ => {
+                age > error.map_or(LIMIT_SECONDS, |_| {
+                    if is_trial { TRIAL_SECONDS } else { patience }
+                })
+            }
         };
+        if is_trial && (is_over || matches!(answer, Ok(Some(_)))) {
+            let has_failed = !matches!(answer, Ok(Some(_)));
+            let gives_up = self.refreshes(|all| all.count(has_failed)) == Some(true);
+            let cause = error.unwrap_or(if is_ready {
+                "their clones get no volume"
+            } else {
+                "they do not become ready"
+            });
+            if gives_up || !has_failed {
+                let cause = String::from_iter(cause.chars().take(300));
+                let failure = gives_up.then(|| format!("its snapshots have failed: {cause}"));
+                self.note(class, claim, failure).await?;
+            }
+        }
         if is_over {
             self.refreshes(|all| all.end(&order, Duration::from_secs(age as u64), now));
             self.remove_movers(|_| true).await?;

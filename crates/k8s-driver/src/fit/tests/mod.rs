@@ -24,6 +24,7 @@ struct Owned {
     machines: BTreeMap<String, Machine>,
     pods: Pods,
     growth: Option<Growth>,
+    devices: Devices,
 }
 
 impl Owned {
@@ -55,6 +56,7 @@ impl Owned {
             machines: &self.machines,
             pods: &self.pods,
             growth: self.growth.as_ref(),
+            devices: &self.devices,
         }
     }
 
@@ -135,6 +137,41 @@ fn a_reason_has_the_numbers() {
         "3 of 5 machines have a taint that it does not tolerate: dedicated=db; 2 of 5 machines do not have 6 CPU free; the largest gap is 4"
     );
     assert_eq!(why(&[], pod_of("6")), "the cluster has no machine");
+}
+
+fn with_gpus(count: u64) -> Value {
+    json!({"containers": [{"resources": {"limits": {"nvidia.com/gpu": count}}}]})
+}
+
+#[test]
+fn a_resource_that_a_device_class_names_fits_on_machines_without_it() {
+    let mut cluster = Owned::new(&[node("a", "4")], &[]);
+    cluster.devices.dynamic.insert("nvidia.com/gpu".into());
+    assert_eq!(cluster.answer(&[set("web", 2, &with_gpus(1))]), Ok(()));
+    assert!(summary(&cluster.view()).others["nvidia.com/gpu"] > 0);
+}
+
+#[test]
+fn a_limit_of_devices_counts_only_the_pods_of_the_federation() {
+    let mut machine = node("a", "4");
+    machine["status"]["allocatable"]["nvidia.com/gpu"] = "8".into();
+    let mut foreign = running("q", "foreign", "a", &with_gpus(2));
+    foreign["metadata"]["namespace"] = "own".into();
+    let mut cluster = Owned::new(
+        &[machine],
+        &[running("p", "old", "a", &with_gpus(1)), foreign],
+    );
+    cluster.devices.limits.insert("nvidia.com/gpu".into(), 3);
+    cluster.devices.namespaces.insert("n".to_owned());
+    assert_eq!(summary(&cluster.view()).others["nvidia.com/gpu"], 2);
+    assert_eq!(cluster.answer(&[set("new", 2, &with_gpus(1))]), Ok(()));
+    assert_eq!(cluster.answer(&[set("old", 3, &with_gpus(1))]), Ok(()));
+    let why = cluster.answer(&[set("new", 3, &with_gpus(1))]).unwrap_err();
+    assert!(why.ends_with("leaves only 2 nvidia.com/gpu"), "{why}");
+    let why = cluster
+        .answer(&[job("wide", 4, &with_gpus(1))])
+        .unwrap_err();
+    assert!(why.ends_with(TOO_WIDE), "{why}");
 }
 
 fn job(name: &str, pods: u64, pod: &Value) -> Value {

@@ -217,18 +217,18 @@ fn a_snapshot_serves_one_refresh_and_a_problem_outlasts_its_sender() {
     let at = |seconds| begun + Duration::from_secs(seconds);
     let status = |status| serde_json::from_value(status).unwrap();
     let failed = status(json!({"problem": {"message": "lost", "isPermanent": true}}));
-    assert!(all.is_due(&order, at(0)));
+    assert!(all.is_due(&order, Duration::ZERO, at(0)));
     assert_eq!(
         [0, 61].map(|now| all.is_over(&failed, &order, at(now))),
         [false, true]
     );
     all.end(&order, Duration::from_secs(20), at(100));
     assert_eq!(
-        [139, 140].map(|now| all.is_due(&order, at(now))),
+        [139, 140].map(|now| all.is_due(&order, Duration::ZERO, at(now))),
         [false, true]
     );
     order.starts = Some([krake_model::Timestamp::from_millis(5)].into());
-    assert!(all.is_due(&order, at(101)));
+    assert!(all.is_due(&order, Duration::ZERO, at(101)));
     assert!(!all.is_over(&status(json!({})), &order, at(150)));
     assert_eq!(all.status, Some(failed));
     assert!(all.is_over(&status(json!({"isDone": true})), &order, at(151)));

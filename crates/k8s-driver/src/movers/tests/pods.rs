@@ -270,7 +270,7 @@ fn additions_to_a_template_wait_for_its_next_rollout() {
     let namespace = json!({"metadata": {"annotations": {linkerd: "5432"}}});
     let apply = |mut manifest: Value, live: &Value| {
         let (built, restarts) = Built::next(&manifest, live);
-        templates::add_level(&mut manifest, "shop", live, restarts);
+        templates::add_level(&mut manifest, "shop", live, (restarts, 37));
         templates::bypass_mesh(&mut manifest, &namespace, live, restarts);
         built.note(&mut manifest);
         manifest
@@ -281,6 +281,13 @@ fn additions_to_a_template_wait_for_its_next_rollout() {
     let rolled = apply(next.clone(), &upgraded);
     let template = &rolled["spec"]["template"];
     assert!(template["spec"]["securityContext"]["seLinuxOptions"]["level"].is_string());
+    assert_eq!(
+        template["spec"]["securityContext"]["seLinuxChangePolicy"],
+        "Recursive"
+    );
+    let mut older = set();
+    templates::add_level(&mut older, "shop", &Value::Null, (true, 32));
+    assert!(!older.to_string().contains("seLinuxChangePolicy"));
     assert_eq!(template["metadata"]["annotations"][linkerd], "5432,17472");
     assert_eq!(apply(next.clone(), &rolled), rolled);
     assert_eq!(apply(next, &Value::Null), rolled);

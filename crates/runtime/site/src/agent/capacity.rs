@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use krake_agent::machine::Machine;
+use krake_agent::queue::amounts_of;
 use krake_agent::requests::{Request, Verdict};
 use krake_agent::reservations::{Room, UNLIMITED, shown};
 use krake_driver::{BackendError, Code, Inventory, Observed, Workload};
@@ -62,6 +63,7 @@ const UNSURE_MAX: Duration = Duration::from_secs(4);
 pub(super) const CHECKS_AT_ONCE: usize = 12;
 /// How long such a request waits for its turn. Released owners wait 3 s for the whole answer.
 const TURN_TIME: Duration = Duration::from_millis(800);
+const KEEPS_OLD: &str = "the old version keeps running, because the limit that the site's operator has set leaves the new one only";
 
 part! {
     /// The capacity that this site offers and reserves.
@@ -429,7 +431,13 @@ impl Capacity {
         next: &Assignment,
         observed: &Observed,
     ) -> Result<(), String> {
-        if self.limit == UNLIMITED {
+        let devices = backend
+            .inventory
+            .lock()
+            .as_ref()
+            .map(|it| it.limits.clone())
+            .unwrap_or_default();
+        if self.limit == UNLIMITED && devices.is_empty() {
             return Ok(());
         }
         let before = self.context.ledger.get(&next.uid);
@@ -445,6 +453,23 @@ impl Capacity {
                 u64::from(observed.wanted).saturating_sub(observed.completed.len() as u64),
             )
         };
+        let [had, wants] =
+            [&before, next].map(|one| amounts_of(&Resources::ZERO, &self.open_manifests(one)));
+        for (name, limit) in devices
+            .iter()
+            .filter(|(name, _)| wants.get(*name) > had.get(*name))
+        {
+            let others = self
+                .residents(backend)
+                .into_iter()
+                .filter(|one| one.workload.uid != next.uid);
+            let left = others
+                .filter_map(|one| one.amounts.get(name).copied())
+                .fold(*limit, u64::saturating_sub);
+            if wants.get(name) > Some(&left) {
+                return Err(format!("{KEEPS_OLD} {left} {name}"));
+            }
+        }
         let (before, after) = (needs(&before), needs(next));
         let growth = after.saturating_sub(&before);
         if growth == Resources::ZERO {
@@ -455,10 +480,7 @@ impl Capacity {
         let left = table.left_of_limit(&room, &[next.uid]);
         // The limit may have been lowered below what runs. Only what grows is held against it.
         if !growth.fits(&left.saturating_sub(&before)) {
-            return Err(format!(
-                "the old version keeps running, because the limit that the site's operator has set leaves the new one only {}",
-                shown(&left)
-            ));
+            return Err(format!("{KEEPS_OLD} {}", shown(&left)));
         }
         table.assigned(self.open_workload(next), after);
         table.applied(&next.uid, now().plus_millis(COUNTED_WITHIN_MS));

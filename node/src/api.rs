@@ -30,6 +30,7 @@ mod plan;
 mod pods;
 mod problems;
 mod prometheus;
+pub(crate) mod public;
 mod reachability;
 mod request_metrics;
 mod revisions;

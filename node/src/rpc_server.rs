@@ -110,6 +110,9 @@ impl Services {
                 Reply::Findings(findings)
             }
             Request::CheckGateways => Reply::Findings(self.agent.gateways.gateway_findings()),
+            Request::TryGateways => Reply::Doubts(
+                crate::api::public::try_gateways(&self.federation, |node| node == from).await,
+            ),
             Request::AskTraffic(app) => Reply::Traffic(
                 serde_json::to_vec(&self.agent.gateways.traffic_of(&app)).unwrap_or_default(),
             ),

@@ -68,9 +68,13 @@ const NEWER: [(&str, &str); 3] = [
 ];
 
 fn insert(table: &mut Table, key: &str, value: Value) -> anyhow::Result<()> {
-    match key.split_once('.') {
+    // The name of a device has dots of its own.
+    let is_device = |(first, _): &(&str, &str)| {
+        key.contains('/') && !matches!(*first, "capacity" | "watts" | "site" | "labels")
+    };
+    match key.split_once('.').filter(|parts| !is_device(parts)) {
         None => {
-            table.insert(key.to_owned(), value);
+            table.insert(key.trim_matches('"').to_owned(), value);
             Ok(())
         }
         Some((first, rest)) => {
@@ -667,6 +671,7 @@ mod tests {
                 guard: None,
                 technology: Technology::Kubernetes,
                 gateway: None,
+                old_gateways: Vec::new(),
                 blocked: BTreeSet::new(),
             })
             .collect();

@@ -157,6 +157,9 @@ pub struct SiteState {
     /// The gateway, if the site has one.
     #[serde(default)]
     pub gateway: Option<Gateway>,
+    /// Earlier gateways that may still serve their open connections.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub old_gateways: Vec<ProcessId>,
     /// Sites from which this one is cut off.
     pub blocked: BTreeSet<String>,
 }
@@ -169,6 +172,7 @@ impl SiteState {
             .into_iter()
             .chain(self.guard)
             .chain(self.gateway_process())
+            .chain(self.old_gateways.iter().copied())
             .chain(cluster)
             .filter(|process| process.is_alive())
             .collect()
@@ -654,6 +658,7 @@ mod tests {
                 guard: None,
                 technology: Technology::Kubernetes,
                 gateway: None,
+                old_gateways: Vec::new(),
                 blocked: BTreeSet::new(),
             })
             .collect();

@@ -70,11 +70,12 @@ pub(super) async fn show(State(shared): State<ApiState>) -> Answer {
     }
     findings.extend(of_assignments(federation));
     findings.extend(of_volumes(federation));
-    let (network, backends, issuers, gateways) = tokio::join!(
+    let (network, backends, issuers, gateways, doubts) = tokio::join!(
         super::reachability::check(federation),
         of_backends(&shared),
         shared.parts.access.broken_issuers(),
-        super::gateways::findings(&shared.parts)
+        super::gateways::findings(&shared.parts),
+        super::public::check(federation)
     );
     findings.extend(network.findings);
     let told = krake_node_catalog::shares::findings(&federation.catalog)
@@ -104,6 +105,14 @@ pub(super) async fn show(State(shared): State<ApiState>) -> Answer {
     // Warnings are apart from findings, because a site without these metrics still works.
     let mut warnings = of_lacking_metrics(reported, &federation.definitions());
     warnings.extend(network.warnings);
+    for (is_certain, problem, help) in doubts {
+        let all = if is_certain {
+            &mut findings
+        } else {
+            &mut warnings
+        };
+        all.push(Finding::new(problem, help));
+    }
     Ok(Json(
         json!({"servedBy": &*federation.site, "findings": findings, "warnings": warnings, "notes": network.notes}),
     ))

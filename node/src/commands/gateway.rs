@@ -17,7 +17,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
 
 pub use self::restart::restart;
-use crate::open_files;
+use crate::{open_files, systemd};
 
 /// How long the node may take to answer. It holds a poll for two seconds.
 const ANSWER_TIME: Duration = Duration::from_secs(15);
@@ -163,7 +163,24 @@ impl Node {
     }
 }
 
-/// Runs until SIGTERM or SIGINT.
+/// Starts the installed binary with this process's arguments. It gets a session of its own, so that
+/// it becomes a child of systemd, which then notices its end.
+fn start_successor() -> anyhow::Result<()> {
+    let own = std::env::current_exe()?;
+    let path = own
+        .to_str()
+        .and_then(|path| path.strip_suffix(" (deleted)"));
+    let mut command = std::process::Command::new("setsid");
+    command.arg("--fork").arg(path.map_or(&*own, Path::new));
+    let status = command.args(std::env::args_os().skip(1)).status();
+    anyhow::ensure!(
+        status.context("cannot run setsid")?.success(),
+        "setsid has failed"
+    );
+    Ok(())
+}
+
+/// Runs until SIGTERM or SIGINT. SIGUSR2 starts a successor, and SIGUSR1 leaves the ports to it.
 ///
 /// # Errors
 /// When the configuration has no gateway, or its files or ports cannot be used.
@@ -175,15 +192,39 @@ pub async fn run(config: &Config) -> anyhow::Result<()> {
     );
     // A closed terminal, or a reload that was meant for the node, must not end all connections.
     let _hangup = signal(SignalKind::hangup())?;
+    let (mut retire, mut renew) = (
+        signal(SignalKind::user_defined1())?,
+        signal(SignalKind::user_defined2())?,
+    );
     let node = Node::of(config)?;
+    // A predecessor without connections ends at once, and systemd would then stop the service.
+    systemd::notify(&format!("MAINPID={}", std::process::id()));
     let gateway = Gateway::start(own, &node.directory(config), open_files::raise())?;
     info!(backend = node.backend, "the gateway runs");
+    let successors = async {
+        while renew.recv().await.is_some() {
+            if let Err(error) = start_successor() {
+                warn!(error = format!("{error:#}"), "no new gateway has started");
+            }
+        }
+    };
+    let serving = async {
+        tokio::select! {
+            () = node.follow(&gateway) => {}
+            () = successors => {}
+            _ = retire.recv() => {}
+        }
+        info!(
+            pid = std::process::id(),
+            "this process only serves its open connections from now on"
+        );
+        gateway.retire().await;
+    };
     tokio::select! {
-        () = node.follow(&gateway) => {}
-        _ = terminate.recv() => {}
-        _ = interrupt.recv() => {}
+        () = serving => {}
+        _ = terminate.recv() => gateway.stop().await,
+        _ = interrupt.recv() => gateway.stop().await,
     }
-    gateway.stop().await;
     info!("stopped");
     Ok(())
 }

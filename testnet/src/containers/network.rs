@@ -64,7 +64,7 @@ pub(super) fn hold(unshare: &mut Command) -> anyhow::Result<ProcessId> {
 pub struct Host {
     /// The last part of its address.
     pub number: u8,
-    pub(super) holder: ProcessId,
+    pub(crate) holder: ProcessId,
 }
 
 impl Host {

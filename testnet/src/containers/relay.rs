@@ -56,24 +56,30 @@ pub fn start(
     process::detach(command, socket.into(), log)
 }
 
-/// Passes connections or datagrams on until the process `server` has ended.
+/// Passes connections or datagrams on until the process `server` has ended, and no successor has
+/// its port.
 ///
 /// # Errors
 /// When the standard input is not a socket that listens.
 pub async fn run(server: u32) -> anyhow::Result<()> {
     let socket = std::io::stdin().as_fd().try_clone_to_owned()?;
-    match getsockopt(&socket, sockopt::SockType)? {
-        SockType::Datagram => relay_datagrams(socket.into())?,
-        _ => relay_connections(socket.into())?,
-    }
+    let is_udp = getsockopt(&socket, sockopt::SockType)? == SockType::Datagram;
+    let address = match is_udp {
+        true => relay_datagrams(socket.into())?,
+        false => relay_connections(socket.into())?,
+    };
+    let is_held = || match is_udp {
+        true => std::net::UdpSocket::bind(address).is_err(),
+        false => std::net::TcpListener::bind(address).is_err(),
+    };
     let server = ProcessId::of(server);
-    while server.is_some_and(ProcessId::is_alive) {
+    while server.is_some_and(ProcessId::is_alive) || is_held() {
         tokio::time::sleep(CHECK).await;
     }
     Ok(())
 }
 
-fn relay_connections(listener: std::net::TcpListener) -> std::io::Result<()> {
+fn relay_connections(listener: std::net::TcpListener) -> std::io::Result<SocketAddr> {
     listener.set_nonblocking(true)?;
     let (address, listener) = (listener.local_addr()?, TcpListener::from_std(listener)?);
     tokio::spawn(async move {
@@ -91,10 +97,10 @@ fn relay_connections(listener: std::net::TcpListener) -> std::io::Result<()> {
             });
         }
     });
-    Ok(())
+    Ok(address)
 }
 
-fn relay_datagrams(socket: std::net::UdpSocket) -> std::io::Result<()> {
+fn relay_datagrams(socket: std::net::UdpSocket) -> std::io::Result<SocketAddr> {
     socket.set_nonblocking(true)?;
     let (address, socket) = (socket.local_addr()?, Arc::new(UdpSocket::from_std(socket)?));
     tokio::spawn(async move {
@@ -111,7 +117,7 @@ fn relay_datagrams(socket: std::net::UdpSocket) -> std::io::Result<()> {
             });
         }
     });
-    Ok(())
+    Ok(address)
 }
 
 /// Sends a datagram from a socket of its own, so that the answer belongs to one client.

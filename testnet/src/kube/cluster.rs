@@ -554,6 +554,7 @@ pub(crate) fn labels(machine: &str, site: &str) -> Value {
 /// that keeps off pods without a toleration for `nvidia.com/gpu`.
 pub(crate) fn with_gpus(mut node: Value, gpus: u64) -> Value {
     node["metadata"]["labels"]["accelerator"] = "nvidia-l4".into();
+    node["metadata"]["labels"]["nvidia.com/gpu.product"] = "NVIDIA-L4".into();
     node["spec"]["taints"] =
         json!([{"key": "nvidia.com/gpu", "value": "present", "effect": "NoSchedule"}]);
     for field in ["capacity", "allocatable"] {

@@ -149,18 +149,24 @@ pub(super) fn config(
     Ok(toml::to_string(&table)?)
 }
 
-/// Whether `krake-node gateway --restart` holds the ports for the next gateway of this data
-/// directory. It listens at an abstract address that names the gateway's directory.
-fn is_handed_over(data: &Path) -> bool {
-    let sockets = std::fs::read_to_string("/proc/net/unix").unwrap_or_default();
-    let directories = std::fs::read_dir(data.join("gateways")).into_iter();
-    let mut found = directories
-        .flatten()
-        .filter_map(|one| one.ok()?.metadata().ok());
-    found.any(|one| sockets.contains(&format!("@krake-gateway-{}-{}\n", one.dev(), one.ino())))
-}
-
 impl Starter {
+    /// Whether `krake-node gateway --restart` waits for the next gateway of a site. It listens at an
+    /// abstract address that names the gateway's directory, in the network of the site's host.
+    pub fn awaits_gateway(&self, site: &str) -> bool {
+        let host = self
+            .directory
+            .require()
+            .ok()
+            .and_then(|state| state.host(site));
+        let pid = host.map_or_else(std::process::id, |host| host.holder.pid);
+        let sockets = std::fs::read_to_string(format!("/proc/{pid}/net/unix")).unwrap_or_default();
+        let directories = std::fs::read_dir(self.directory.data(site).join("gateways")).into_iter();
+        let mut found = directories
+            .flatten()
+            .filter_map(|one| one.ok()?.metadata().ok());
+        found.any(|one| sockets.contains(&format!("@krake-gateway-{}-{}\n", one.dev(), one.ino())))
+    }
+
     /// Starts the site's gateway, if it has one, and records its process.
     ///
     /// # Errors
@@ -170,7 +176,9 @@ impl Starter {
             return Ok(None);
         };
         let public = [gateway.http_port, gateway.tls_port, gateway.dns_port];
-        if !gateway.dials_out && !is_handed_over(&self.directory.data(name)) {
+        // The relays of the previous gateway go on while its ports are held.
+        let opens_ports = !gateway.dials_out && !self.awaits_gateway(name);
+        if opens_ports {
             for port in public.into_iter().chain([gateway.link_port]) {
                 require_free(port, name, "gateway").await?;
             }
@@ -179,13 +187,16 @@ impl Starter {
         command.arg("gateway");
         let process = process::detach(command, Stdio::null(), &self.directory.gateway_log(name))?;
         self.directory.update(|state| {
-            state.site_mut(name)?.gateway = Some(Gateway {
+            let site = state.site_mut(name)?;
+            site.old_gateways.extend(gateway.process);
+            site.old_gateways.retain(|old| old.is_alive());
+            site.gateway = Some(Gateway {
                 process: Some(process),
                 ..gateway
             });
             Ok(())
         })?;
-        if !gateway.dials_out {
+        if opens_ports {
             for port in public {
                 self.start_relay(name, (process, port), Protocol::Tcp)?;
             }

@@ -95,8 +95,9 @@ impl Testnet {
             KubeKind::Embedded | KubeKind::Containers => 1,
         };
         let cluster_runs = before.cluster_alive().len() == expected;
+        let needs_gateway = before.gateway_is_down() || self.starter.awaits_gateway(site);
         if cluster_runs
-            && !before.gateway_is_down()
+            && !needs_gateway
             && let Some(node) = before.node
             && !node.gone_within(DYING).await
         {
@@ -114,7 +115,7 @@ impl Testnet {
             if !before.node_alive() {
                 self.starter.start_node(&before).await?;
             }
-            if before.gateway_is_down() {
+            if needs_gateway {
                 self.starter.start_gateway(&before).await?;
             }
             Ok(())

@@ -145,6 +145,7 @@ fn fresh(directory: &Directory, options: &UpOptions) -> anyhow::Result<State> {
             cluster: Vec::new(),
             guard: None,
             gateway: None,
+            old_gateways: Vec::new(),
             blocked: BTreeSet::new(),
         })
         .collect();

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use instant_acme::LetsEncrypt;
 use ipnet::IpNet;
@@ -13,7 +14,7 @@ use krake_traffic::routes::{Announcement, CALLS_FORMAT};
 use serde::Deserialize;
 
 /// Every key with its help text.
-pub const KEYS: [(&str, &str); 31] = [
+pub const KEYS: [(&str, &str); 32] = [
     (
         "gateway.backend",
         "The backend whose traffic `krake-node gateway` carries (default: the first one)",
@@ -113,6 +114,10 @@ pub const KEYS: [(&str, &str); 31] = [
         "true logs each request, and each connection that is passed on",
     ),
     (
+        "gateway.drain_time",
+        "How long the old process serves its open connections after `krake-node gateway --restart`; 0s stops it at once (default: 1h)",
+    ),
+    (
         "gateway.ingress_http",
         "IP:PORT of the ingress controller that exposed Ingresses use for HTTP",
     ),
@@ -175,6 +180,26 @@ impl TryFrom<String> for Network {
     }
 }
 
+/// The default of `gateway.drain_time`. Most pools of connections renew theirs within it.
+const DRAIN_TIME: Duration = Duration::from_secs(3600);
+/// The longest `gateway.drain_time`.
+const DRAIN_TIME_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// A duration such as `30m`, up to a week.
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(try_from = "String")]
+pub struct DrainTime(Duration);
+
+impl TryFrom<String> for DrainTime {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        let read = humantime::parse_duration(&text).ok();
+        let time = read.filter(|time| *time <= DRAIN_TIME_MAX).map(Self);
+        time.ok_or_else(|| format!("`{text}` is not a duration up to 7days, such as 30m"))
+    }
+}
+
 /// The configuration of a gateway. [`KEYS`] describes each field.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -209,6 +234,7 @@ pub struct Config {
     pub certificates: Vec<PathBuf>,
     pub trusted_proxies: Vec<Network>,
     pub access_log: bool,
+    pub drain_time: Option<DrainTime>,
     pub ingress_http: Option<SocketAddr>,
     pub ingress_tls: Option<SocketAddr>,
     pub node: Option<String>,
@@ -309,6 +335,11 @@ impl Config {
         })
     }
 
+    /// How long a retired gateway serves its open connections.
+    pub fn drain_time(&self) -> Duration {
+        self.drain_time.map_or(DRAIN_TIME, |time| time.0)
+    }
+
     /// The URL of the CA's directory.
     pub(crate) fn acme_server(&self) -> Option<&str> {
         Some(match self.acme.as_deref()? {
@@ -388,6 +419,7 @@ impl Config {
             key,
             format: Some(CALLS_FORMAT),
             acme: self.acme.is_some(),
+            direct: self.trusted_proxies.is_empty(),
             certificates: BTreeMap::new(),
             sealed: BTreeSet::new(),
             signature: None,

@@ -7,7 +7,7 @@
 use std::io::{self, IoSlice, IoSliceMut, Read as _};
 use std::mem::MaybeUninit;
 use std::net::{Shutdown, SocketAddr};
-use std::os::fd::{AsFd as _, OwnedFd};
+use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -72,6 +72,7 @@ pub struct Handover<'a> {
     config: &'a Config,
     listener: Socket,
     sockets: Vec<Socket>,
+    successor: Option<Socket>,
 }
 
 impl<'a> Handover<'a> {
@@ -100,6 +101,7 @@ impl<'a> Handover<'a> {
             config,
             listener,
             sockets: Vec::new(),
+            successor: None,
         })
     }
 
@@ -110,7 +112,7 @@ impl<'a> Handover<'a> {
     /// When this process may not trace that one, or Linux is older than 5.6.
     pub fn hold(&mut self, pid: i32) -> io::Result<usize> {
         let process = pidfd_open(Pid::from_raw(pid).ok_or(Errno::SRCH)?, PidfdFlags::empty())?;
-        self.sockets.clear();
+        let mut found = Vec::new();
         for entry in std::fs::read_dir(format!("/proc/{pid}/fd"))? {
             let Ok(number) = entry?.file_name().to_string_lossy().parse() else {
                 continue;
@@ -121,28 +123,55 @@ impl<'a> Handover<'a> {
                 copied => Socket::from(copied?),
             };
             if port_of(&socket).is_some_and(|(at, _)| is_configured(self.config, at)) {
-                self.sockets.push(socket);
+                found.push(socket);
             }
         }
+        self.sockets = found;
         Ok(self.sockets.len())
+    }
+
+    /// Whether a process still has one of the ports that are held.
+    pub fn is_shared_with(&self, pid: i32) -> bool {
+        let target =
+            |file: &Socket| std::fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()));
+        let held = Vec::from_iter(self.sockets.iter().flat_map(target));
+        let files = std::fs::read_dir(format!("/proc/{pid}/fd"))
+            .into_iter()
+            .flatten();
+        let mut files = files.filter_map(|file| std::fs::read_link(file.ok()?.path()).ok());
+        files.any(|file| held.contains(&file))
+    }
+
+    /// Waits until the next gateway has read its files, and asks for the ports. Returns whether one
+    /// has come `within` this time.
+    ///
+    /// # Errors
+    /// When the socket for it fails.
+    pub fn await_successor(&mut self, within: Duration) -> io::Result<bool> {
+        let end = Instant::now() + within;
+        while self.successor.is_none() {
+            let left = end.saturating_duration_since(Instant::now());
+            if left.as_millis() == 0 {
+                break;
+            }
+            self.listener.set_read_timeout(Some(left))?;
+            if let Ok((peer, _)) = self.listener.accept()
+                && is_trusted(&peer, self.directory)?
+            {
+                self.successor = Some(peer);
+            }
+        }
+        Ok(self.successor.is_some())
     }
 
     /// Gives the ports to the next gateway, and waits until it serves them.
     ///
     /// # Errors
     /// When no gateway starts `within` this time, or it fails. The ports are then closed.
-    pub fn finish(self, within: Duration) -> anyhow::Result<()> {
-        let end = Instant::now() + within;
-        let mut gateway = loop {
-            let left = end.saturating_duration_since(Instant::now());
-            ensure!(left.as_millis() > 0, "no gateway has started in {within:?}");
-            self.listener.set_read_timeout(Some(left))?;
-            if let Ok((peer, _)) = self.listener.accept()
-                && is_trusted(&peer, self.directory)?
-            {
-                break peer;
-            }
-        };
+    pub fn finish(mut self, within: Duration) -> anyhow::Result<()> {
+        self.await_successor(within)?;
+        let mut gateway =
+            (self.successor).with_context(|| format!("no gateway has started in {within:?}"))?;
         limit_waits(&gateway)?;
         for socket in self.sockets {
             let (mut space, files) = ([MaybeUninit::uninit(); SPACE_BYTES], [socket.as_fd()]);

@@ -9,7 +9,8 @@
 //! For HTTPS, `acme` orders the `certificates` that the routes ask for, and all gateways answer its
 //! `challenges`. Each `failure` has a cause, which `usage` counts for its application. `checks`
 //! tells the node when a new machine serves, and `probes` whether published pods accept
-//! connections. A `handover` keeps the ports open during a restart.
+//! connections. A `handover` keeps the ports open during a restart, and the old gateway serves its
+//! open connections meanwhile. `identity` tells who answers at a public address.
 
 mod acme;
 mod certificates;
@@ -20,6 +21,7 @@ pub mod config;
 mod dns;
 mod failure;
 mod handover;
+pub mod identity;
 mod keys;
 mod links;
 mod meters;
@@ -67,6 +69,11 @@ use self::slots::Slots;
 const STATE_FILE: &str = "routes.json";
 /// How long a gateway that stops waits for open connections.
 const DRAIN_TIME: Duration = Duration::from_secs(3);
+/// The same for a gateway that retires. Its HTTP clients send their last requests in this time, while
+/// new connections wait for its successor.
+const RETIRING_TIME: Duration = Duration::from_millis(1500);
+/// How often a retired gateway looks for new routes, and whether its connections have ended.
+const RETIRED_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a refused address is reported.
 const STRANGER_TIME: Duration = Duration::from_secs(600);
 /// How often the names among the public addresses are looked up.
@@ -297,7 +304,9 @@ impl Gateway {
     fn install(self: &Arc<Self>, routes: Arc<Routes>) {
         self.routes.send_replace(Arc::clone(&routes));
         self.peers.follow(self, &routes);
-        self.ports.lock().follow(self, &routes);
+        if !self.stop.is_cancelled() {
+            self.ports.lock().follow(self, &routes);
+        }
     }
 
     /// Serves new routes, and stores them.
@@ -371,10 +380,36 @@ impl Gateway {
 
     /// Closes the ports, and gives open connections a moment to end.
     pub async fn stop(&self) {
+        self.close(DRAIN_TIME).await;
+    }
+
+    /// Leaves the ports and the links to a successor, and serves the open connections until they
+    /// have ended, or for `gateway.drain_time`. It reads the routes that the successor stores.
+    pub async fn retire(self: &Arc<Self>) {
+        self.close(RETIRING_TIME).await;
+        let (file, mut seen) = (self.directory.join(STATE_FILE), None);
+        let end = Instant::now() + self.config.drain_time();
+        while !self.slots.is_idle() {
+            if Instant::now() >= end {
+                return warn!("`gateway.drain_time` is over, so the last connections end");
+            }
+            let changed = file.metadata().and_then(|file| file.modified()).ok();
+            if std::mem::replace(&mut seen, changed) != changed
+                && let Ok(bytes) = std::fs::read(&file)
+                && let Ok(Stored { routes, .. }) = serde_json::from_slice(&bytes)
+            {
+                self.install(routes);
+            }
+            self.pool.clear();
+            tokio::time::sleep(RETIRED_INTERVAL).await;
+        }
+    }
+
+    async fn close(&self, patience: Duration) {
         self.stop.cancel();
         let begun = Instant::now();
         // The pause comes first, because another thread may be accepting a last connection.
-        while begun.elapsed() < DRAIN_TIME {
+        while begun.elapsed() < patience {
             self.pool.clear();
             tokio::time::sleep(Duration::from_millis(20)).await;
             if self.slots.is_idle() {

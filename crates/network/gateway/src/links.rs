@@ -456,7 +456,7 @@ impl Peer {
             loop {
                 let message = match first.take() {
                     Some(message) => message,
-                    None => receive(&mut link, SPARE_TIME * 2).await.ok()?,
+                    None => gateway.next_message(&mut link).await?,
                 };
                 let Message::Open(id, onward) = message else {
                     return None;
@@ -543,14 +543,23 @@ pub(crate) async fn serve(gateway: Arc<Gateway>, client: Client) {
         let detail = format_args!("{} is no gateway of the federation", client.address);
         return gateway.fail(None, Cause::Forbidden.with(detail));
     };
-    match receive(&mut link, SPARE_TIME * 2).await {
-        Ok(Message::Ping) => {
+    match gateway.next_message(&mut link).await {
+        Some(Message::Ping) => {
             peer.change(|control| control.accepted += 1);
             Box::pin(peer.control(&gateway, link, None)).await;
             peer.change(|control| control.accepted -= 1);
         }
-        Ok(Message::Spare) => peer.park(Instant::now(), link),
-        Ok(first) => drop(peer.answer(&gateway, link, Some(first)).await),
-        Err(_) => {}
+        Some(Message::Spare) => peer.park(Instant::now(), link),
+        Some(first) => drop(peer.answer(&gateway, link, Some(first)).await),
+        None => {}
+    }
+}
+
+impl Gateway {
+    /// Waits for a message on an unused connection. A retired gateway closes these, so that the
+    /// other side turns to its successor.
+    async fn next_message(&self, link: &mut Link) -> Option<Message> {
+        let message = receive(link, SPARE_TIME * 2);
+        self.ended.run_until_cancelled(message).await?.ok()
     }
 }

@@ -17,7 +17,7 @@ use crate::meters::Metered;
 use crate::reach::{Scope, carried, for_client, public};
 use crate::sockets::{self, Client};
 use crate::usage::app_of;
-use crate::{Gateway, proxies, web};
+use crate::{Gateway, identity, proxies, web};
 
 /// The largest size of a TLS client's first message.
 const HELLO_BYTES_MAX: usize = 16 * 1024;
@@ -92,14 +92,19 @@ pub(crate) async fn serve_tls(gateway: Arc<Gateway>, mut client: Client) {
     let (stream, peer) = (&mut client.stream, client.address);
     let greeting = async {
         let address = proxies::client_of(&gateway.config, stream, peer).await?;
+        if stream.begins_with(identity::QUESTION.as_bytes()).await {
+            gateway.identify(stream).await;
+            return Ok(None);
+        }
         let hello = hello(stream).await.ok_or(Cause::BadRequest)?;
-        Ok((address, Box::new(hello)))
+        Ok(Some((address, Box::new(hello))))
     };
     let greeted = Box::pin(client.newcomer.wait(greeting)).await;
     let first = std::mem::take(&mut client.stream.ahead);
     let found = match greeted.unwrap_or(Err(Cause::BadRequest)) {
         Err(cause) => Err(cause.with(peer)),
-        Ok((address, hello)) => {
+        Ok(None) => return,
+        Ok(Some((address, hello))) => {
             client.address = address;
             let (routes, said) = (gateway.routes(), hello.client_hello());
             let name = said

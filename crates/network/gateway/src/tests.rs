@@ -377,6 +377,19 @@ async fn a_gateway_without_its_node_restarts_with_its_routes_and_finds_what_has_
 }
 
 #[tokio::test]
+async fn a_gateway_names_itself_at_both_public_ports() {
+    use crate::identity::Answerer;
+    let net = Net::start(1000).await;
+    let config = &net.at("b").config;
+    for at in [config.http[0], config.tls[0]] {
+        assert_eq!(
+            Answerer::at(at).await,
+            Answerer::Gateway(Some("b".to_owned()))
+        );
+    }
+}
+
+#[tokio::test]
 async fn a_gateway_that_stops_lets_its_streams_end() {
     let net = Net::start(1000).await;
     let mut open = net.connect("a", 17_500, 1);

@@ -220,7 +220,9 @@ impl Session {
                 return Duration::ZERO;
             }
             tokio::select! {
-                () = gateway.stop.cancelled().then(|()| sleep(LAST_REQUEST_TIME)) => IDLE_TIME,
+                () = gateway.stop.cancelled().then(|()| sleep(LAST_REQUEST_TIME)) => {
+                    gateway.config.drain_time().max(IDLE_TIME)
+                }
                 () = self.idle() => IDLE_TIME,
                 () = self.overrun.notified() => {
                     gateway.fail(None, Cause::Limit.with("a client's connection is ended"));

@@ -79,6 +79,9 @@ pub struct Announcement {
     /// Whether it orders certificates.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub acme: bool,
+    /// Whether it names itself at its public ports, and has no proxy that could answer for it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub direct: bool,
     /// The certificates that it has or wants, by a host name or a wildcard.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub certificates: BTreeMap<String, Certificate>,

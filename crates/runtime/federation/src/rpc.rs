@@ -93,6 +93,9 @@ pub enum Request {
     /// Like [`Request::Reserve`], for a Job that comes only for the site's demand for power. Only
     /// sites that know this request report a demand.
     ForDemand(Reserve),
+    /// To a node: who answers at the public addresses of the asking site's gateways? The answer is
+    /// [`Reply::Doubts`], or an error from an older program.
+    TryGateways,
 }
 
 /// A reply between members.
@@ -157,6 +160,8 @@ pub enum Reply {
     Relayed(BTreeSet<NodeId>),
     /// What has become of a ticket.
     Standing(Standing),
+    /// Whether each problem is certain, the problem, and what to do.
+    Doubts(Vec<(bool, String, String)>),
 }
 
 /// A request for capacity at a site.

@@ -106,6 +106,7 @@ pub async fn setup(
     let has_gateway = gateway::ask(&mut dialogue, given, &mut draft)?;
     let extras = service::ask_extras(&mut dialogue, given, &machine, has_gateway)?;
     let config = draft.config()?;
+    ports::find_diversions(&config, say).await;
     if let Entry::Join { token, .. } = &entry {
         ports::try_from_outside(node, token, &config, say).await;
     }

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use krake_config::Config;
+use krake_gateway::identity::{Answerer, DIVERTED};
 use krake_model::traffic::Protocol;
 
 use crate::Node;
@@ -104,6 +105,27 @@ fn verdict(member: &str, ports: &[Port], open: &[bool]) -> String {
         text += &format!("\n{DIALS_OUT}");
     }
     text
+}
+
+/// Warns of other servers at the public addresses of the gateway, which does not run yet.
+pub(crate) async fn find_diversions(config: &Config, say: impl Fn(&str)) {
+    let Some(gateway) = &config.gateway else {
+        return;
+    };
+    let offered = gateway.announcement(String::new(), &gateway.look_up().0);
+    let asked = [Protocol::Http, Protocol::Tls].map(|protocol| offered.public.get(&protocol));
+    for at in asked
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter(|_| offered.direct)
+    {
+        if let found @ (Answerer::Other(_) | Answerer::Gateway(_)) = Answerer::at(*at).await {
+            say(&format!(
+                "warning: clients will not reach this gateway at {at}: {found}. To fix that, {DIVERTED}"
+            ));
+        }
+    }
 }
 
 /// A closed port does not end the setup, because a site that only dials out works.

@@ -14,14 +14,22 @@ use crate::open_files;
 
 /// How long the old gateway may take to end, and the new one to start.
 const PATIENCE: Duration = Duration::from_secs(30);
+/// How long the old gateway goes on until a successor comes. A supervisor may start none before the
+/// old one has ended.
+const SUCCESSOR_TIME: Duration = Duration::from_secs(15);
+/// How long the old gateway may take to close its ports. The new one waits longer.
+const RETIRING_TIME: Duration = Duration::from_secs(6);
 /// The pause between two checks whether the old gateway has ended.
 const PAUSE: Duration = Duration::from_millis(10);
 /// The alternative that needs nothing of the running process.
 const PLAIN_RESTART: &str =
     "`systemctl restart krake-gateway` also works, but closes the ports for some seconds";
 
+const START: &str = "start `krake-node gateway` now, unless a supervisor does";
+
 fn about(pid: Pid, file: &str) -> String {
-    std::fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default()
+    let bytes = std::fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default();
+    String::from_utf8_lossy(&bytes).into_owned()
 }
 
 /// Whether a process runs `krake-node gateway` in this network namespace. In another one, the same
@@ -34,6 +42,13 @@ fn is_gateway(pid: Pid) -> bool {
         && words.any(|word| word == "gateway")
         && pid != Pid::this()
         && network(pid) == network(Pid::this())
+}
+
+/// Whether a gateway handles the signals for a successor. Those up to version 0.7 die of them.
+fn can_retire(status: &str) -> bool {
+    let caught = status.lines().find_map(|line| line.strip_prefix("SigCgt:"));
+    let caught = caught.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
+    caught.is_some_and(|mask| mask >> (Signal::SIGUSR1 as u32 - 1) & 1 == 1)
 }
 
 /// The gateway's own system service, by its control groups. A gateway that was started by hand can
@@ -77,6 +92,16 @@ fn terminate(pid: Pid) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Has the old gateway close its ports, and keep its connections.
+fn retire(handover: &mut Handover, pid: Pid) {
+    // It may have opened more ports while its successor started. If it has ended, all are held.
+    let _ = handover.hold(pid.as_raw());
+    let (_, begun) = (kill(pid, Signal::SIGUSR1), Instant::now());
+    while handover.is_shared_with(pid.as_raw()) && begun.elapsed() < RETIRING_TIME {
+        std::thread::sleep(PAUSE);
+    }
+}
+
 /// Restarts the gateway of this configuration, and returns when the new one serves.
 ///
 /// # Errors
@@ -86,27 +111,70 @@ pub fn restart(config: &Config, say: impl Fn(&str)) -> anyhow::Result<()> {
     open_files::raise();
     let mut handover = Handover::begin(&directory, &own)?;
     let pid = hold(&mut handover)?;
-    if let Some(unit) = service(&about(pid, "cgroup")) {
-        say(&format!("restarting {unit}; new connections wait"));
-        let mut command = Command::new("systemctl");
-        let status = command.args(["restart", "--no-block", unit]).status();
-        let status = status.context("cannot run systemctl")?;
-        ensure!(status.success(), "`systemctl restart {unit}` has failed");
+    let groups = about(pid, "cgroup");
+    let unit = service(&groups);
+    let obstacle = if !can_retire(&about(pid, "status")) {
+        Some("the running gateway is too old to keep them")
+    } else if own.drain_time().is_zero() {
+        Some("`gateway.drain_time` is 0")
+    } else if unit.is_some() && !about(pid, "environ").contains("NOTIFY_SOCKET=") {
+        Some("the gateway was started without `NotifyAccess=all` in its unit")
+    } else if let Some(unit) = unit {
+        say(&format!("starting a new process in {unit}"));
+        kill(pid, Signal::SIGUSR2).with_context(|| format!("cannot signal process {pid}"))?;
+        ensure!(
+            handover.await_successor(PATIENCE)?,
+            "no new gateway has started, and the old one goes on; `journalctl -u {unit}` says why"
+        );
+        None
     } else {
-        say(&format!("stopping process {pid}; new connections wait"));
-        terminate(pid)?;
-        say("start `krake-node gateway` now, unless a supervisor does");
+        say(&format!(
+            "{START}; process {pid} goes on for {SUCCESSOR_TIME:?}"
+        ));
+        let has_come = handover.await_successor(SUCCESSOR_TIME)?;
+        (!has_come).then_some("no new gateway has started beside the old one")
+    };
+    if let Some(why) = obstacle {
+        say(&format!("open connections end in 3 s, because {why}"));
+    }
+    match (obstacle, unit) {
+        (None, _) => retire(&mut handover, pid),
+        (Some(_), Some(unit)) => {
+            say(&format!("restarting {unit}; new connections wait"));
+            let mut command = Command::new("systemctl");
+            let status = command.args(["restart", "--no-block", unit]).status();
+            let status = status.context("cannot run systemctl")?;
+            ensure!(status.success(), "`systemctl restart {unit}` has failed");
+        }
+        (Some(_), None) => {
+            say(&format!("stopping process {pid}; new connections wait"));
+            terminate(pid)?;
+            say(START);
+        }
     }
     handover.finish(PATIENCE).map_err(|error| {
         anyhow!("{error:#}, so its ports are closed; read its log, and start it again")
     })?;
     say("the new gateway has taken over the ports");
+    if obstacle.is_none() && is_gateway(pid) {
+        say(&format!(
+            "process {pid} serves its open connections, at most for `gateway.drain_time`"
+        ));
+    }
     Ok(())
 }
 
 #[cfg(test)]
 mod tests {
-    use super::service;
+    use super::{can_retire, service};
+
+    #[test]
+    fn only_a_gateway_that_catches_the_signal_is_asked_to_retire() {
+        assert!(can_retire(
+            "SigIgn:\t0000000000001000\nSigCgt:\t0000000100004e43\n"
+        ));
+        assert!(!can_retire("SigCgt:\t0000000100004443\n") && !can_retire(""));
+    }
 
     #[test]
     fn only_a_system_service_of_the_gateway_is_restarted() {

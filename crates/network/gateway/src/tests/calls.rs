@@ -3,7 +3,7 @@
 use super::*;
 
 /// Gives a gateway routes in which the shop runs at `c`, and is offered to these namespaces.
-async fn offer(net: &Net, gateway: &str, callers: &[&str]) {
+pub(super) async fn offer(net: &Net, gateway: &str, callers: &[&str]) {
     let mut routes = net.routes(gateway, "c");
     let shop = routes.destinations.get_mut(SHOP).unwrap();
     shop.offered_to = callers.iter().map(ToString::to_string).collect();

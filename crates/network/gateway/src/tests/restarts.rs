@@ -75,3 +75,61 @@ async fn a_gateway_that_stops_answers_one_more_request_on_each_connection() {
         );
     }
 }
+
+async fn echoes_a_byte(stream: &mut TcpStream) -> bool {
+    let echo = async { stream.write_u8(1).await.is_ok() && stream.read_u8().await.is_ok() };
+    tokio::time::timeout(LIMIT, echo).await.unwrap()
+}
+
+/// Has a gateway retire, and starts its successor. Returns the task that ends with the old one.
+async fn renew(net: &mut Net, name: &str) -> tokio::task::JoinHandle<()> {
+    let old = Arc::clone(net.at(name));
+    let (config, directory) = (old.config.clone(), old.directory.clone());
+    let retiring = Arc::clone(&old);
+    let task = tokio::spawn(async move { retiring.retire().await });
+    old.ended.cancelled().await;
+    let new = Gateway::start(config, &directory, 1000).unwrap();
+    new.hears_node(true);
+    net.gateways.get_mut(name).unwrap().0 = new;
+    task
+}
+
+#[tokio::test]
+async fn a_stream_outlasts_both_of_its_gateways_and_they_end_with_it() {
+    let mut net = Net::start(1000).await;
+    let mut open = net.connect("a", 17_500, 1);
+    assert!(echoes_a_byte(&mut open).await);
+    let old = [renew(&mut net, "c").await, renew(&mut net, "a").await];
+    assert!(net.get("a", "shop.test").await.contains("pod: c"));
+    assert!(old.iter().all(|task| !task.is_finished()));
+    assert!(echoes(open, b"still there").await);
+    let ended = tokio::time::timeout(LIMIT, futures::future::try_join_all(old));
+    ended.await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn a_retired_gateway_obeys_an_offer_that_is_withdrawn() {
+    let mut net = Net::start(1000).await;
+    for gateway in ["a", "c"] {
+        calls::offer(&net, gateway, &["other"]).await;
+    }
+    let mut open = net.connect("a", 17_600, 3);
+    assert!(echoes_a_byte(&mut open).await);
+    let old = renew(&mut net, "a").await;
+    assert!(echoes_a_byte(&mut open).await);
+    calls::offer(&net, "a", &[]).await;
+    tokio::time::timeout(LIMIT, old).await.unwrap().unwrap();
+    assert!(!echoes_a_byte(&mut open).await);
+}
+
+#[tokio::test]
+async fn a_retired_gateway_ends_after_its_time_and_writes_no_file() {
+    let net = Net::with(1000, &serde_json::json!({"drain_time": "1s"})).await;
+    let (mut open, old) = (net.connect("a", 17_500, 1), net.at("a"));
+    assert!(echoes_a_byte(&mut open).await);
+    std::fs::remove_dir_all(&old.directory).unwrap();
+    std::fs::create_dir(&old.directory).unwrap();
+    tokio::time::timeout(LIMIT, old.retire()).await.unwrap();
+    assert!(echoes_a_byte(&mut open).await);
+    assert_eq!(old.directory.read_dir().unwrap().count(), 0);
+}

@@ -15,6 +15,7 @@ use krake_model::traffic::Protocol;
 use super::bodies::{Asked, Content, Download, Exchange, Upload};
 use super::{Session, fields};
 use crate::failure::{Cause, Failure};
+use crate::identity;
 use crate::reach::{Upstream, for_client, public};
 use crate::usage::Counted;
 
@@ -145,7 +146,11 @@ impl Session {
                     true => (StatusCode::SERVICE_UNAVAILABLE, "not ready\n"),
                     false => (StatusCode::OK, "ok\n"),
                 };
-                Ok(Verdict::Own(page(status, text.to_owned())))
+                let mut response = page(status, text.to_owned());
+                if let Ok(name) = routes.own.parse() {
+                    response.headers_mut().insert(identity::FIELD, name);
+                }
+                Ok(Verdict::Own(response))
             }
             (None, _) => Err(Cause::BadRequest),
             // A browser uses one connection for all hosts that its certificate covers.

@@ -107,6 +107,16 @@ impl Postgres {
         db
     }
 
+    /// The same database at another address, such as that of a gateway.
+    #[must_use]
+    pub fn at(&self, address: std::net::SocketAddr) -> Self {
+        let (host, port) = (address.ip(), address.port());
+        Self {
+            connection: format!("{CONNECTION} host={host} port={port}"),
+            ..self.clone()
+        }
+    }
+
     /// A command for a client such as `psql` or `pgbench`.
     pub fn client(&self, program: &str, arguments: &[&str]) -> Command {
         let own = self.programs.join(program);

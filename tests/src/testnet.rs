@@ -350,6 +350,29 @@ impl Testnet {
         assert!(process.expect("a gateway").signal(Signal::SIGKILL));
     }
 
+    /// Restarts the gateway of a site as an upgrade does, and returns the old process.
+    pub fn restart_gateway(&self, site: &str) -> krake_testnet::process::ProcessId {
+        let directory = Directory::new(&self.up.dir).expect("the directory");
+        let state = directory.require().expect("the testnet's state");
+        let node = program("krake-node");
+        let mut command = match state.host(site) {
+            Some(host) => host.command(&node).expect("the testnet runs"),
+            None => Command::new(node),
+        };
+        command.arg("--config").arg(directory.gateway_config(site));
+        let limit = Duration::from_secs(90);
+        std::thread::scope(|scope| {
+            let restart = scope.spawn(|| run_within(command.args(["gateway", "--restart"]), limit));
+            wait_for("the next gateway is started", limit, || {
+                let started = self.command(&["chaos", "restart", site]).output().ok()?;
+                (started.status.success() || restart.is_finished()).then_some(())
+            });
+            succeeded(&restart.join().expect("the restart ends"));
+        });
+        let old = state.site(site).expect("the site").gateway_process();
+        old.expect("a gateway")
+    }
+
     fn signal_cluster(&self, site: &str, signal: Signal) {
         let directory = Directory::new(&self.up.dir).expect("the directory");
         let state = directory.require().expect("the testnet's state");

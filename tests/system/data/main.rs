@@ -5,6 +5,7 @@ mod accidents;
 mod charts;
 mod continuity;
 mod database;
+mod gateways;
 mod handover;
 mod movers;
 mod recovery;

@@ -138,6 +138,58 @@ fn a_sealed_chart(net: &Testnet) {
 }
 
 #[test]
+fn a_standby_whose_snapshots_fail_uses_pauses_from_the_next_rollout_on() {
+    programs();
+    let _alone = MACHINE.lock();
+    let class = "--set=backends.snapshot_class=snap";
+    let net = &Testnet::small(&["--kube=containers", "--sites=2", "--gateways", class]);
+    let _storage = install(net, FIRST);
+    succeeded(&run_within(
+        &mut inside(net, FIRST, &[], "touch /tmp/storage/unsupported"),
+        SOON,
+    ));
+    wait_for("the node has found the class", SOON, || {
+        let checks = net.site(FIRST).raw("/v1/checks");
+        let said = String::from_utf8(checks.stdout).ok()?;
+        let of_first = |line: &&str| line.contains(FIRST) && line.contains("snapshot_class");
+        (checks.status.success() && !said.split('}').any(|one| of_first(&one))).then_some(())
+    });
+    let (namespace, name) = ("default", "db");
+    let app = &App {
+        net,
+        namespace,
+        name,
+    };
+    let mut manifest = application();
+    manifest["spec"]["placement"] = json!({"weights": {"carbon": 1}});
+    let _db = Postgres::start(net, &manifest, 1);
+    let pod = || {
+        cluster(
+            net,
+            FIRST,
+            "get pod db-0 -n krake-default -o jsonpath={.metadata.uid}",
+        )
+    };
+    let before = pod();
+    app.change(&json!({"standby": {"every": "10s", "maxLoss": "1h"}}));
+    app.until("names the failure", |status| {
+        status.to_string().contains("this volume has no snapshots")
+    });
+    app.until("waits for a rollout", |status| {
+        status.to_string().contains("next rollout")
+    });
+    assert_eq!(pod(), before, "the fallback has restarted the database");
+
+    let mut source = manifest["spec"]["source"].take();
+    source["manifests"][1]["spec"]["template"]["metadata"]["annotations"] =
+        json!({"restarted": "now"});
+    app.change(&json!({"source": source}));
+    app.until("has a standby, and says how", |status| {
+        has_reason(status, "Refreshed") && status.to_string().contains("refreshes pause its pods")
+    });
+}
+
+#[test]
 fn standbys_come_from_snapshots_which_leave_nothing_behind() {
     programs();
     let _alone = MACHINE.lock();

@@ -230,6 +230,56 @@ fn the_older_of_two_services_keeps_its_name_at_every_site() {
 }
 
 #[test]
+fn a_restart_keeps_streams_and_doctor_notices_another_server_at_the_public_address() {
+    let public = "--set=gateway.public_addresses=['127.0.9.9']";
+    let net = &Testnet::small(&["--sites", "2", "--gateways", public]);
+    let mut shop = serving("shop", "stockholm");
+    shop["spec"]["expose"] = json!([{"service": "shop"}, {"service": "shop", "protocol": "tcp"}]);
+    succeeded(&ctl_with(net, "apply --wait", &shop));
+    let address = says(net, "shop", ":190")["status"]["addresses"][1].take();
+    let (_, port) = address.as_str().unwrap().rsplit_once(':').unwrap();
+    let at = (
+        net.site("dresden").gateway.unwrap().tcp,
+        port.parse().unwrap(),
+    )
+        .into();
+    wait_for("the port is open", SOON, || {
+        page(at, "any").contains("site stockholm").then_some(())
+    });
+    let mut open = TcpStream::connect(at).unwrap();
+    open.write_all(b"GET / HTTP/1.1\r\n").unwrap();
+
+    // The gateway has its port, but the clients' packets go elsewhere.
+    let other = std::net::TcpListener::bind(("127.0.9.9", web(net, "dresden").port())).unwrap();
+    std::thread::spawn(move || {
+        for mut client in other.incoming().flatten() {
+            let _ = client.read(&mut [0; 1024]);
+            let _ = client.write_all(b"HTTP/1.1 404 Not Found\r\n\r\n404 page not found\n");
+        }
+    });
+
+    let old = net.restart_gateway("dresden");
+    open.write_all(b"Host: any\r\nConnection: close\r\n\r\n")
+        .unwrap();
+    let mut answer = String::new();
+    open.read_to_string(&mut answer).unwrap();
+    assert!(answer.contains("site stockholm"), "{answer}");
+    drop(open);
+    wait_for("the old gateway ends", SOON, || {
+        (!old.is_alive()).then_some(())
+    });
+    for site in net.sites() {
+        wait_for("doctor names the other server", SOON, || {
+            let checks: Value = serde_json::from_slice(&site.raw("/v1/checks").stdout).ok()?;
+            let findings = checks["findings"].to_string();
+            findings
+                .contains("another server answers with status 404")
+                .then_some(())
+        });
+    }
+}
+
+#[test]
 fn names_and_services_follow_their_applications() {
     let net = &Testnet::small(&["--sites", "3", "--gateways", "--dial-out", "paris"]);
     names_belong_to_their_namespace(net);

@@ -15,6 +15,7 @@ mod consensus;
 mod contract;
 mod custom;
 mod dependents;
+mod devices;
 mod directories;
 mod disks;
 mod embedded;

@@ -108,3 +108,21 @@ fn the_level_rises_when_every_member_is_there_and_switches_features_on() {
     succeeded(&ctl_with(&net, "apply", &defaults));
     succeeded(&ctl(&net, "move new --to paris --wait"));
 }
+
+#[test]
+fn a_workload_at_zero_starts_with_a_pod_where_its_autoscaler_is_new() {
+    let net = Testnet::small(&["--sites=1", "--no-gateways"]);
+    let mut idle = krake_tests::apps::app("idle", "10m", "carbon");
+    idle["spec"]["source"]["manifests"][0]["spec"]["replicas"] = 0.into();
+    let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "idle"});
+    let metric = json!({"metric": {"name": "queue"}, "target": {"type": "Value", "value": "1"}});
+    let scaler = json!({"apiVersion": "autoscaling/v2", "kind": "HorizontalPodAutoscaler", "metadata": {"name": "idle"},
+        "spec": {"scaleTargetRef": target, "minReplicas": 0, "maxReplicas": 5,
+            "metrics": [{"type": "External", "external": metric}]}});
+    krake_tests::apps::add_manifest(&mut idle, scaler);
+    krake_tests::apps::deploy(&net, &idle, "dresden");
+    let found = net
+        .site("dresden")
+        .cluster_get(&["deployments", "idle", "-n", "krake-default"]);
+    assert_eq!(found.unwrap()["spec"]["replicas"], 1);
+}

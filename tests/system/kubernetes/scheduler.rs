@@ -148,6 +148,7 @@ fn predict(play: &Play, nodes: &[Value], pods: &[Value]) -> Result<(), String> {
         machines: &machines,
         pods: &pods,
         growth: None,
+        devices: &krake_k8s_driver::fit::Devices::default(),
     };
     let manifests = &play.round.manifests;
     let demand = Demand::read("new", &play.namespace, manifests, &Volumes::new());

@@ -10,6 +10,7 @@ use krake_testnet::ports;
 use krake_tests::apps::app;
 use krake_tests::terminal::Terminal;
 use krake_tests::{kubectl, program, refused, run_within, succeeded, wait_for};
+use serde_json::{Value, json};
 
 const SOON: Duration = Duration::from_secs(60);
 
@@ -32,6 +33,50 @@ impl Drop for Node {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
+}
+
+/// GKE Autopilot forbids that.
+fn a_guard_works_without_writing_to_kube_system(directory: &Path) {
+    let admin = |line: &str| {
+        run(
+            kubectl(),
+            directory,
+            &format!("--kubeconfig cluster/kubeconfig {line}"),
+        )
+    };
+    for line in [
+        "create clusterrole reader --verb get,list --resource leases,configmaps",
+        "create clusterrolebinding reader --clusterrole reader --serviceaccount krake-guard:limited",
+        "-n krake-guard create serviceaccount limited",
+        "-n krake-guard create rolebinding own --clusterrole cluster-admin --serviceaccount krake-guard:limited",
+    ] {
+        succeeded(&admin(line));
+    }
+    let mut config: Value =
+        serde_json::from_slice(&admin("config view --flatten -o json").stdout).unwrap();
+    let token = String::from_utf8(admin("-n krake-guard create token limited").stdout).unwrap();
+    config["users"][0]["user"] = json!({"token": token.trim()});
+    std::fs::write(directory.join("guard.kubeconfig"), config.to_string()).unwrap();
+    let mut guard = Command::new(program("krake-node"));
+    guard
+        .args(["guard", "--kubeconfig"])
+        .arg(directory.join("guard.kubeconfig"));
+    let _guard = Node(guard.stderr(Stdio::null()).spawn().unwrap());
+
+    let mut db = app("db", "10m", "latency");
+    db["spec"]["failover"] = json!({"mode": "exclusive"});
+    std::fs::write(directory.join("db.json"), db.to_string()).unwrap();
+    for line in ["apply -f db.json --wait", "delete app db --wait"] {
+        let line = format!(
+            "--server unix://{}/oslo/api.sock {line}",
+            directory.display()
+        );
+        succeeded(&run(&program("krakectl"), directory, &line));
+    }
+    refused(
+        &admin("-n kube-system get lease krake-guard"),
+        &["not found"],
+    );
 }
 
 /// Answers the questions as an operator would, with some mistakes.
@@ -120,6 +165,7 @@ async fn setup_gives_a_node_its_rights_and_makes_it_a_member() {
     let web = app("web", "10m", "latency").to_string();
     std::fs::write(dir.join("web.json"), web).unwrap();
     succeeded(&ctl("apply -f web.json --wait"));
+    a_guard_works_without_writing_to_kube_system(dir);
     crate::chart_roles::are_granted(dir, ctl);
 
     // The second site has no administrator, only an account.

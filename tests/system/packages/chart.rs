@@ -366,6 +366,17 @@ fn wrong_values_are_refused_by_name() {
 }
 
 #[test]
+fn no_autoscaler_evicts_the_node() {
+    let objects = rendered("node.enabled=true");
+    let pod = &of_kind(&objects, "StatefulSet")[0]["spec"]["template"]["metadata"]["annotations"];
+    assert_eq!(
+        pod["cluster-autoscaler.kubernetes.io/safe-to-evict"],
+        "false"
+    );
+    assert_eq!(pod["karpenter.sh/do-not-disrupt"], "true");
+}
+
+#[test]
 fn a_site_without_shells_and_guard_does_not_grant_their_rights() {
     let all = succeeded(&template("site.name=oslo,init=true"));
     let less = "site.name=oslo,init=true,backend.shells=false,guard.enabled=false";

@@ -136,12 +136,16 @@ func reclaim(volume any) error {
 }
 
 // snapshot stops the writers while it copies, because a directory has no atomic snapshots.
+// It fails while the file `unsupported` exists.
 func snapshot(content any) (err error) {
 	name, volume := text(content, "metadata", "name"), text(content, "spec", "source", "volumeHandle")
 	if at(content, "metadata", "deletionTimestamp") != nil {
 		if err = os.RemoveAll(root + name); err == nil {
 			_, err = request("PATCH", contents+"/"+name, object{"metadata": object{"finalizers": nil}})
 		}
+	} else if _, missing := os.Stat(root + "unsupported"); at(content, "status") == nil && missing == nil {
+		failure := object{"message": "this volume has no snapshots"}
+		_, err = request("PATCH", contents+"/"+name+"/status", object{"status": object{"readyToUse": false, "error": failure}})
 	} else if at(content, "status") == nil {
 		// The second signal reaches processes that were forked during the first one.
 		signalUsers(volume, syscall.SIGSTOP)

@@ -212,7 +212,8 @@ pub(super) enum Command {
         remove: bool,
         /// Restart the running gateway without closing its ports
         ///
-        /// Run it as root. New connections wait for the new gateway, and open ones get 3 s to end.
+        /// Run it as root. New connections wait for the new gateway, and open ones last for up to
+        /// `gateway.drain_time`.
         /// If systemd does not run the gateway, start the new one yourself.
         #[arg(long, conflicts_with = "remove")]
         restart: bool,

@@ -13,6 +13,7 @@ mod release;
 mod sealed;
 mod snapshots;
 mod storage;
+mod upgrade;
 mod victims;
 
 use std::path::PathBuf;

@@ -66,7 +66,7 @@ fn a_site_shares_some_of_its_gpus_and_reports_their_hours() {
     succeeded(&ctl(net, "delete app first --wait"));
     runs_at(net, "second", "warsaw");
     succeeded(&node(net).apply(&model("second", 4)));
-    says(net, "second", "3 nvidia.com/gpu");
+    says(net, "second", "only 3 nvidia.com/gpu");
     succeeded(&ctl(net, "delete app second --wait"));
 
     // An array that is wider than the limit runs within it.
@@ -81,5 +81,29 @@ fn a_site_shares_some_of_its_gpus_and_reports_their_hours() {
     wait_for("the array ends", SOON * 2, || {
         assert!(running(net) <= 3);
         (node(net).get(&["jobs", "sweep"])?["status"]["succeeded"] == 6).then_some(())
+    });
+}
+
+#[test]
+fn a_cron_job_keeps_its_gpus_between_runs_and_overlaps_only_within_the_limit() {
+    let net = &Testnet::small(&[
+        "--sites=5",
+        "--no-gateways",
+        "--set=capacity.nvidia.com/gpu=2",
+    ]);
+    let mut spec = pod(2);
+    spec["restartPolicy"] = "Never".into();
+    let template =
+        json!({"metadata": {"annotations": {"testnet.krake.dev/run-for": "1h"}}, "spec": spec});
+    let mut cron = model("cron", 0);
+    cron["spec"]["source"]["manifests"][0] = json!({"apiVersion": "batch/v1", "kind": "CronJob", "metadata": {"name": "cron"},
+        "spec": {"schedule": "* * * * *", "jobTemplate": {"spec": {"template": template}}}});
+    deploy(net, &cron, "warsaw");
+    succeeded(&node(net).apply(&model("late", 1)));
+    says(net, "late", "leaves only 0 nvidia.com/gpu");
+    wait_for("the second run waits", SOON * 2, || {
+        let jobs = net.site("warsaw").cluster_get(&["jobs", "-A"])?;
+        let is_held = jobs["items"][1]["spec"]["suspend"] == true;
+        (is_held && running(net) == 2).then_some(())
     });
 }

@@ -63,6 +63,12 @@ fn a_guard_works_without_writing_to_kube_system(directory: &Path) {
         .arg(directory.join("guard.kubeconfig"));
     let _guard = Node(guard.stderr(Stdio::null()).spawn().unwrap());
 
+    wait_for("the guard has a Lease", SOON, || {
+        admin("-n krake-guard get lease krake-guard")
+            .status
+            .success()
+            .then_some(())
+    });
     let mut db = app("db", "10m", "latency");
     db["spec"]["failover"] = json!({"mode": "exclusive"});
     std::fs::write(directory.join("db.json"), db.to_string()).unwrap();

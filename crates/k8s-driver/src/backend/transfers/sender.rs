@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use krake_driver::BackendError;
 use krake_model::command::Action;
 use krake_model::keys::ARRIVED;
-use krake_model::transfer::{Alarm, Problem, Shape, Stage, TransferReport};
+use krake_model::transfer::{Alarm, Shape, Stage, TransferReport};
 use krake_model::{Timestamp, Viewed as _};
 use krake_mover::control::{DATA_PORT, Order, PAUSE_PORT, Proof, Status, Task};
 use kube::api::ObjectMeta;
@@ -160,17 +160,21 @@ impl Round<'_> {
         if let Some(problem) = report.problem.as_mut().filter(|_| has_answers) {
             problem.message.extend(self.lacking_sidecar(pods).await?);
         }
-        report.fallback = fallback.map(|why| format!("refreshes pause its pods, because {why}"));
-        if let Some(why) = &report.fallback
-            && pods.iter().any(|pod| sidecar::of(pod).is_none())
-        {
-            let message = format!(
-                "{why}. The pods get the sidecar for that with their next rollout, such as `kubectl rollout restart`; see {MANUAL}"
-            );
-            report.problem = Some(Problem {
-                message,
-                is_permanent: false,
-            });
+        // A rollout adds no sidecar before a mover has proven its image.
+        let awaits_rollout = pods.iter().any(|pod| sidecar::of(pod).is_none())
+            && self
+                .remembered(|one| one.proven_image.as_ref().map(drop))
+                .is_some();
+        let next = match awaits_rollout {
+            true => {
+                ". The pods get the sidecar for that with their next rollout, such as `kubectl rollout restart`"
+            }
+            false => "",
+        };
+        report.fallback =
+            fallback.map(|why| format!("refreshes pause its pods, because {why}{next}"));
+        if let Some((problem, fallback)) = report.problem.as_mut().zip(report.fallback.as_ref()) {
+            problem.message = format!("{}; {fallback}", problem.message);
         }
         Ok(())
     }

@@ -1,6 +1,7 @@
 //! The capacity of the backends, and its reservations for owners.
 
 mod apart;
+mod devices;
 mod exchange;
 pub(super) mod probe;
 mod queue;
@@ -63,7 +64,6 @@ const UNSURE_MAX: Duration = Duration::from_secs(4);
 pub(super) const CHECKS_AT_ONCE: usize = 12;
 /// How long such a request waits for its turn. Released owners wait 3 s for the whole answer.
 const TURN_TIME: Duration = Duration::from_millis(800);
-const KEEPS_OLD: &str = "the old version keeps running, because the limit that the site's operator has set leaves the new one only";
 
 part! {
     /// The capacity that this site offers and reserves.
@@ -431,12 +431,7 @@ impl Capacity {
         next: &Assignment,
         observed: &Observed,
     ) -> Result<(), String> {
-        let devices = backend
-            .inventory
-            .lock()
-            .as_ref()
-            .map(|it| it.limits.clone())
-            .unwrap_or_default();
+        let devices = devices::limits_of(backend);
         if self.limit == UNLIMITED && devices.is_empty() {
             return Ok(());
         }
@@ -455,20 +450,11 @@ impl Capacity {
         };
         let [had, wants] =
             [&before, next].map(|one| amounts_of(&Resources::ZERO, &self.open_manifests(one)));
-        for (name, limit) in devices
-            .iter()
-            .filter(|(name, _)| wants.get(*name) > had.get(*name))
+        if devices.keys().any(|name| wants.get(name) > had.get(name))
+            && let Some(why) =
+                self.device_objection(backend, &self.open_workload(next), &UNLIMITED)(&[])
         {
-            let others = self
-                .residents(backend)
-                .into_iter()
-                .filter(|one| one.workload.uid != next.uid);
-            let left = others
-                .filter_map(|one| one.amounts.get(name).copied())
-                .fold(*limit, u64::saturating_sub);
-            if wants.get(name) > Some(&left) {
-                return Err(format!("{KEEPS_OLD} {left} {name}"));
-            }
+            return Err(format!("the old version keeps running, because {why}"));
         }
         let (before, after) = (needs(&before), needs(next));
         let growth = after.saturating_sub(&before);
@@ -480,7 +466,10 @@ impl Capacity {
         let left = table.left_of_limit(&room, &[next.uid]);
         // The limit may have been lowered below what runs. Only what grows is held against it.
         if !growth.fits(&left.saturating_sub(&before)) {
-            return Err(format!("{KEEPS_OLD} {}", shown(&left)));
+            return Err(format!(
+                "the old version keeps running, because the limit that the site's operator has set leaves the new one only {}",
+                shown(&left)
+            ));
         }
         table.assigned(self.open_workload(next), after);
         table.applied(&next.uid, now().plus_millis(COUNTED_WITHIN_MS));

@@ -75,6 +75,9 @@ impl Capacity {
             (table.leavers(&workload.uid), waiting, left)
         };
         let fits = backend.driver.check_capacity(workload, promised).await;
+        let objection = self.device_objection(backend, workload, &needs);
+        let lacking = |why| Err(BackendError::new(Code::NoCapacity, why));
+        let fits = fits.and_then(|()| objection(&[]).map_or(Ok(()), lacking));
         let after = self.in_the_way(backend, terms);
         let may_wait = terms.budget.is_some() || after.is_some() || !leavers.is_empty();
         match fits {
@@ -118,7 +121,8 @@ impl Capacity {
         let survey = backend.driver.snapshot_capacity(&trials, &there).await?;
         let survey = survey.ok_or_else(full)?;
         let residents = backend.market.lock().residents().clone();
-        let is_allowed = self.limit_without(backend, workload.uid, needs);
+        let is_within = self.limit_without(backend, workload.uid, needs);
+        let is_allowed = move |gone: &[AppUid]| is_within(gone) && objection(gone).is_none();
         let found = computed(survey, move |fits| {
             applicant.find_room(&residents, fits, is_allowed, now)
         });

@@ -196,7 +196,10 @@ impl Capacity {
         };
         let is_within = self.limit_without(backend, ticket.uid, needs);
         let objection = self.power_objection(workload, self.power.least_of(workload, needs));
-        let is_allowed = move |gone: &[AppUid]| is_within(gone) && objection(gone).is_none();
+        let of_devices = self.device_objection(backend, workload, &needs);
+        let is_allowed = move |gone: &[AppUid]| {
+            is_within(gone) && objection(gone).or_else(|| of_devices(gone)).is_none()
+        };
         let [leaving, jobs] =
             [leaving, jobs].map(|all| Vec::from_iter(all.iter().map(|it| it.uid)));
         let is_bound = !Claims::of(&workload.components).named.is_empty();

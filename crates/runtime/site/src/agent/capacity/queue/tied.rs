@@ -339,7 +339,9 @@ impl Capacity {
         {
             let why = match backend.driver.check_capacity(&workload, &[]).await {
                 Err(error) if ticket.needs.fits(&self.limit) => error.message,
-                _ => format!("the site's operator allows only {}", shown(&self.limit)),
+                _ => self.device_objection(backend, &workload, &ticket.needs)(&[]).unwrap_or_else(
+                    || format!("the site's operator allows only {}", shown(&self.limit)),
+                ),
             };
             self.with_tied(assignment, |tied| {
                 tied.never

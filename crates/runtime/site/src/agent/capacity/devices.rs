@@ -1,0 +1,118 @@
+//! The operator's limits of devices, against what is assigned and promised. The driver only sees
+//! pods, which a CronJob lacks between its runs.
+
+use std::collections::BTreeMap;
+
+use krake_agent::queue::amounts_of;
+use krake_driver::Workload;
+use krake_model::{AppUid, Resources};
+use krake_workload::pods::all_pods;
+use krake_workload::requests::Amounts;
+use serde_json::Value;
+
+use super::Capacity;
+use crate::agent::SiteBackend;
+
+/// The devices of as many pods of a workload as `needs` has.
+fn devices_of(workload: &Workload, needs: &Resources) -> Amounts {
+    let count = |one: &Value| {
+        all_pods(one)
+            .unwrap_or_default()
+            .iter()
+            .map(|pods| pods.count)
+            .sum::<u64>()
+    };
+    let mut manifests = Vec::from_iter(
+        workload
+            .components
+            .iter()
+            .filter(|one| count(one) > 0)
+            .cloned(),
+    );
+    if manifests.len() > 1 && workload.at_once.is_some() {
+        // These take turns, and each is checked then.
+        manifests.retain(|one| !krake_workload::jobs::has_end(one));
+    }
+    let mut all = amounts_of(&Resources::ZERO, &manifests);
+    if let [only] = &manifests[..] {
+        let pods = count(only);
+        for amount in all.values_mut() {
+            *amount = amount.saturating_mul(needs.pods.min(pods)).div_ceil(pods);
+        }
+    }
+    all
+}
+
+pub(super) fn limits_of(backend: &SiteBackend) -> Amounts {
+    let inventory = backend.inventory.lock();
+    inventory
+        .as_ref()
+        .map(|it| it.limits.clone())
+        .unwrap_or_default()
+}
+
+impl Capacity {
+    /// What each application has of the devices, or has been promised.
+    fn devices_taken(&self, backend: &SiteBackend) -> BTreeMap<AppUid, Amounts> {
+        let residents = self.residents(backend).into_iter();
+        let mut taken =
+            BTreeMap::from_iter(residents.map(|one| (one.workload.uid, one.amounts.clone())));
+        let promised = backend.reservations.lock().promised();
+        for (workload, needs) in promised {
+            let known = taken.entry(workload.uid).or_default();
+            for (name, amount) in devices_of(&workload, &needs) {
+                let most = known.entry(name).or_default();
+                *most = amount.max(*most);
+            }
+        }
+        taken
+    }
+
+    /// The device of which the limit leaves too few for a workload if others are gone, with the numbers.
+    pub(super) fn device_objection(
+        &self,
+        backend: &SiteBackend,
+        workload: &Workload,
+        needs: &Resources,
+    ) -> impl Fn(&[AppUid]) -> Option<String> + Send + use<> {
+        let mut limits = limits_of(backend);
+        let wanted = if limits.is_empty() {
+            Amounts::new()
+        } else {
+            devices_of(workload, needs)
+        };
+        limits.retain(|name, _| wanted.contains_key(name));
+        let mut taken = if limits.is_empty() {
+            BTreeMap::new()
+        } else {
+            self.devices_taken(backend)
+        };
+        taken.remove(&workload.uid);
+        move |gone| {
+            limits.iter().find_map(|(name, limit)| {
+                let others = taken.iter().filter(|(uid, _)| !gone.contains(uid));
+                let left = others.filter_map(|(_, one)| one.get(name).copied()).fold(*limit, u64::saturating_sub);
+                let wanted = wanted[name];
+                (wanted > left).then(|| format!("the limit that the site's operator has set leaves only {left} {name} of the {wanted} that it needs"))
+            })
+        }
+    }
+
+    /// The devices of which applications have more than the limit, and what to do.
+    pub(crate) fn device_findings(&self) -> Vec<(String, String)> {
+        let (site, mut found) = (&self.context.federation.site, Vec::new());
+        for backend in self.context.backends.iter() {
+            for (name, limit) in limits_of(backend) {
+                let residents = self.residents(backend).into_iter();
+                let sum = residents
+                    .filter_map(|one| one.amounts.get(&name).copied())
+                    .fold(0, u64::saturating_add);
+                found.extend((sum > limit).then(|| (
+                    format!("applications at {site} have {sum} {name}, above its limit of {limit}"),
+                    format!("they keep running. Raise the limit in `[capacity]`, or move them: `krakectl report --site {site}` names them"),
+                )));
+            }
+        }
+        found
+    }
+}

@@ -97,7 +97,7 @@ spec:
         - {key: node.kubernetes.io/not-ready, operator: Exists, effect: NoExecute, tolerationSeconds: 15}
       containers:
         - name: guard
-          image: localhost/krake-node:0.7.0
+          image: localhost/krake-node:0.8.0
           command: [krake-node, guard, --listen=0.0.0.0:8080]
           readinessProbe:
             httpGet: {path: /readyz, port: 8080}

@@ -162,7 +162,7 @@ impl Settings {
             |name: &String| name.is_empty() || name.contains("://") || name.contains(' ');
         if self.mover_image.as_ref().is_some_and(is_no_image) {
             return Err(
-                "mover_image must be an image, such as registry.example.org/krake-node:0.7.0"
+                "mover_image must be an image, such as registry.example.org/krake-node:0.8.0"
                     .to_owned(),
             );
         }

@@ -142,11 +142,22 @@ fn an_application_whose_pod_has_succeeded_does_not_move_for_a_better_score() {
     until(net, "once", "has succeeded", |app| {
         app["status"]["health"]["phase"] == "Succeeded"
     });
+    let mut broken = pod("default", "broken", 100, Duration::from_secs(5));
+    broken["metadata"]["annotations"]["testnet.krake.dev/fail"] = "true".into();
+    succeeded(&node(net).apply(&application("broken", &[broken])));
+    until(net, "broken", "is in trouble", |app| {
+        let health = &app["status"]["health"];
+        assert_ne!(health["phase"], "Succeeded");
+        health["state"] == "degraded" || health["state"] == "down"
+    });
     // The service shows that the owners have had the time for a move.
     for (bad, good) in [("stockholm", "dresden"), ("dresden", "stockholm")] {
         net.run(&["chaos", "metric", bad, "carbon=900"]);
         net.run(&["chaos", "metric", good, "carbon=10"]);
         runs_only_at(net, "web", good);
     }
-    assert_eq!(runs.all().len(), 1);
+    assert_eq!(
+        runs.all().iter().filter(|run| run.name == "once").count(),
+        1
+    );
 }

@@ -94,6 +94,13 @@ pub struct Assessment {
     pub expires: Option<Timestamp>,
 }
 
+/// Whether the Pods of an Application have succeeded. Only its owner knows that.
+fn has_completed(manifests: &[Value], status: &ApplicationStatus) -> bool {
+    let ready = status.condition(&ConditionType::Ready);
+    ready.is_some_and(|ready| ready.reason == Reason::Completed)
+        && !manifests.iter().all(krake_workload::jobs::comes_to_rest)
+}
+
 /// The inputs of the rules, and their results so far.
 struct Rules<'a> {
     key: AppKey,
@@ -213,7 +220,10 @@ pub fn of(app: &Value, view: &View) -> Assessment {
             .unwrap_or_else(|| AppKey::new("NAMESPACE", "NAME")),
         timeout: krake_spec::ready_timeout(&app["spec"], view.ready_timeout),
         batch: Progress::of_all(manifests, status, is_current)
-            .or_else(|| Progress::of_summary(app)),
+            .or_else(|| Progress::of_summary(app))
+            .or_else(|| {
+                (is_current && has_completed(manifests, status)).then_some(Progress::Succeeded)
+            }),
         found: Vec::new(),
         expires: None,
         app,

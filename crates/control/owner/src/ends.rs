@@ -48,8 +48,11 @@ pub(crate) fn failed(app: &StoredApp, memory: &Memory) -> BTreeSet<String> {
 /// Whether nothing runs in a ready copy with these needs. A Pod of an Application is also ready while
 /// it runs.
 pub(crate) fn rests_when_ready(app: &StoredApp, memory: &Memory, needs: &Needs) -> bool {
+    let pods = &needs.last_pods;
     runs_once(needs)
-        || !needs.last_pods.is_empty() && needs.last_pods.is_subset(&continuity::ended(app, memory))
+        || !pods.is_empty()
+            && pods.is_subset(&continuity::ended(app, memory))
+            && pods.is_disjoint(&failed(app, memory))
 }
 
 /// The digests of the Jobs and Pods that a new copy leaves out.

@@ -13,6 +13,9 @@ use crate::cli::report::{Outcome, Report};
 use crate::cli::session::Session;
 use crate::cli::wait::Target;
 
+/// How long a node may count as isolated after the removal of a lost site.
+const REMOVAL_TIME: std::time::Duration = std::time::Duration::from_secs(15);
+
 fn active_site(app: &Value) -> Option<&str> {
     Some(app.app_view().active().next()?.site())
 }
@@ -75,10 +78,17 @@ pub(super) async fn confirm_standby(
     }
     let left = active_site(&app).unwrap_or("its site");
     // An isolated owner changes nothing about an application at a site that it does not hear.
-    if let Ok(status) = session.client.status().await
+    let begun = std::time::Instant::now();
+    while let Ok(status) = session.client.status().await
         && status.isolated
         && !status.is_alive(left)
     {
+        // A site that has just been removed still counts for some seconds.
+        if begun.elapsed() < REMOVAL_TIME {
+            tokio::time::sleep(REMOVAL_TIME / 30).await;
+            continue;
+        }
+        let left = active_site(&app).unwrap_or("SITE");
         let text = format!(
             "{name} cannot start at {site}: the node of {} hears no majority of the sites, so it may itself be cut off",
             status.served_by

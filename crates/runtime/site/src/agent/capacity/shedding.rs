@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
 use super::Capacity;
-use crate::agent::power::JobDraw;
+use crate::agent::power::{JobDraw, id_of};
 
 /// The time between two checks of the limit.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -234,6 +234,11 @@ impl Capacity {
         let Some(backend) = self.context.backend(&job.backend) else {
             return;
         };
+        // A Job that has just started would otherwise start again at once, on its old reservation.
+        backend
+            .reservations
+            .lock()
+            .release(&id_of(job.uid, &job.name));
         match backend.driver.stop_job(job.uid, &job.name, None).await {
             Ok(()) => info!(
                 job = job.name,

@@ -438,7 +438,7 @@ impl<'a> Question<'a> {
         question
     }
 
-    /// A device of which the workload asks for more than the operator's limit leaves, with that rest.
+    /// The first device whose limit the workload would exceed, and how many are left.
     pub(super) fn exceeded_limit(&self) -> Option<(&str, u64)> {
         self.names.iter().enumerate().find_map(|(index, name)| {
             let limit = self.devices.limits.get(name)?;

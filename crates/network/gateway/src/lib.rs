@@ -69,8 +69,8 @@ use self::slots::Slots;
 const STATE_FILE: &str = "routes.json";
 /// How long a gateway that stops waits for open connections.
 const DRAIN_TIME: Duration = Duration::from_secs(3);
-/// The same for a gateway that retires. Its HTTP clients send their last requests in this time, while
-/// new connections wait for its successor.
+/// The same for a gateway that retires. Its HTTP clients send their last requests in this time,
+/// while new connections wait for its successor.
 const RETIRING_TIME: Duration = Duration::from_millis(1500);
 /// How often a retired gateway looks for new routes, and whether its connections have ended.
 const RETIRED_INTERVAL: Duration = Duration::from_millis(250);

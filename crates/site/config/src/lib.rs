@@ -326,7 +326,7 @@ pub struct CapacityConfig {
     pub memory: Option<String>,
     /// A count.
     pub pods: Option<u64>,
-    /// The most devices of this resource that the federation's pods may request. With 0, the site offers none.
+    /// The most devices of each resource that the federation's pods may request.
     #[serde(flatten)]
     pub devices: BTreeMap<String, Value>,
 }

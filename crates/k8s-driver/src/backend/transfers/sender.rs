@@ -146,8 +146,8 @@ impl Round<'_> {
         Ok(report)
     }
 
-    /// Sees to the sidecars of a standby that pauses its pods, and reports what they lack. `fallback`
-    /// says why it takes no snapshots.
+    /// Requests the sidecars of a standby that pauses its pods, and reports missing ones.
+    /// `fallback` says why it takes no snapshots.
     async fn report_pauses(
         &self,
         report: &mut TransferReport,

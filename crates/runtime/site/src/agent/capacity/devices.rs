@@ -68,7 +68,7 @@ impl Capacity {
         taken
     }
 
-    /// The device of which the limit leaves too few for a workload if others are gone, with the numbers.
+    /// Why a workload would exceed the limit of a device, if the given applications were gone.
     pub(super) fn device_objection(
         &self,
         backend: &SiteBackend,

@@ -13,6 +13,8 @@ pub enum Cause {
     Container,
     /// The site's node has announced a restart. Only the owner sets this.
     NodeRestarting,
+    /// The operator's limit leaves too little for a new revision. The site applies it when it can.
+    Limit,
     /// Anything else, including the causes that only later versions know.
     #[default]
     #[serde(other)]

@@ -752,6 +752,9 @@ fn phase_of_current(
             }
             (AppPhase::Degraded, text)
         }
+        CopyState::Failed if copy.cause == Some(Cause::Limit) => {
+            (AppPhase::Progressing, detail("waits for capacity"))
+        }
         CopyState::Failed => (AppPhase::Failed, detail("cannot run")),
         CopyState::Deleting => (AppPhase::Progressing, detail("is being replaced")),
         CopyState::Unknown => {

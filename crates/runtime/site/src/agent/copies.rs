@@ -433,7 +433,8 @@ impl Copies {
             observed.map(|observed| self.capacity.may_grow(backend, assignment, observed))
         {
             // The ledger keeps the version that runs.
-            let report = self.context.reports(assignment).failed(observed, why, true);
+            let mut report = self.context.reports(assignment).failed(observed, why, true);
+            report.cause = Some(krake_model::cause::Cause::Limit);
             self.jobs.report(backend, &run, observed, report).await;
             return Some(self.context.queue.backoff(app).max(FAILED_PAUSE));
         }

@@ -275,14 +275,27 @@ async fn decide_slots(parts: &ApiParts, question: &Question, slots: &Slots) -> P
     }
 }
 
-/// Adds the refusals of the other sites that have a power limit. Only they know what it leaves.
-async fn within_power(parts: &ApiParts, question: &Question, mut problem: Problem) -> Problem {
+/// Adds the refusals that reports do not show, so that `why` promises no move that a site would
+/// refuse. Only a site knows what its limits of power and devices leave.
+async fn with_refusals(parts: &ApiParts, question: &Question, mut problem: Problem) -> Problem {
+    let decision = decide(&problem);
+    let is_in_doubt = !problem.needs.others.is_empty() || decision.better_since.is_some();
+    let rivals = decision.record.candidates.iter();
+    // A site with a price for its capacity is full, and may still take it in an exchange.
+    let rivals = rivals.filter(|one| {
+        is_in_doubt
+            && one.verdict == Verdict::Suitable
+            && one.room_price.is_none_or(|price| price == 0.0)
+    });
+    let rivals = Vec::from_iter(rivals.take(ASKED_MAX).map(|one| &one.target));
     let (current, needs) = (problem.current.as_ref(), problem.needs.resources);
     let others = problem
         .sites
         .iter_mut()
         .filter(|site| current != Some(&site.target));
-    let capped = others.filter(|site| !site.lost && site.metrics.contains_key(POWER_LIMIT));
+    let capped = others.filter(|site| {
+        !site.lost && site.metrics.contains_key(POWER_LIMIT) || rivals.contains(&&site.target)
+    });
     let mut asked = Vec::new();
     for site in capped {
         asked.push(async move {
@@ -397,7 +410,7 @@ async fn answer(parts: &ApiParts, mut question: Question) -> Planned {
         .iter()
         .map(|warning| escaped(&format!("{}: {warning}", app.name)));
     let moves = (question.is_why && slots.is_empty()).then(|| restricted(&question, &memory));
-    let moves = OptionFuture::from(moves.map(|it| within_power(parts, &question, it))).await;
+    let moves = OptionFuture::from(moves.map(|it| with_refusals(parts, &question, it))).await;
     let alarm = krake_owner::transfers::open_alarm(&question.app);
     let alarm = alarm.map(|(_, text)| format!("only when you decide, because {text}"));
     Planned {

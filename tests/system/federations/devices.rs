@@ -1,9 +1,9 @@
-//! A site limits the GPUs that it shares, and can bill their hours. Warsaw has four.
+//! A site limits the GPUs that it shares, and can bill their hours. Warsaw has four, and Oslo eight.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
 
 use std::time::Duration;
 
-use krake_tests::apps::{app, ctl, deploy, node, runs_at, says};
+use krake_tests::apps::{app, ctl, deploy, node, runs_at, says, until};
 use krake_tests::{Testnet, succeeded, wait_for};
 use serde_json::{Value, json};
 
@@ -66,7 +66,8 @@ fn a_site_shares_some_of_its_gpus_and_reports_their_hours() {
     succeeded(&ctl(net, "delete app first --wait"));
     runs_at(net, "second", "warsaw");
     succeeded(&node(net).apply(&model("second", 4)));
-    says(net, "second", "only 3 nvidia.com/gpu");
+    let waiting = says(net, "second", "only 3 nvidia.com/gpu");
+    assert_ne!(waiting["status"]["phase"], "Failed", "{waiting}");
     succeeded(&ctl(net, "delete app second --wait"));
 
     // An array that is wider than the limit runs within it.
@@ -106,4 +107,43 @@ fn a_cron_job_keeps_its_gpus_between_runs_and_overlaps_only_within_the_limit() {
         let is_held = jobs["items"][1]["spec"]["suspend"] == true;
         (is_held && running(net) == 2).then_some(())
     });
+}
+
+#[test]
+fn a_limit_keeps_a_move_and_a_revision_waiting_and_a_lowered_one_is_reported() {
+    let limit = |gpus: u32| format!("--set=capacity.nvidia.com/gpu={gpus}");
+    let net = &Testnet::small(&["--sites=6", "--no-gateways", &limit(3)]);
+    deploy(net, &model("first", 2), "oslo");
+    deploy(net, &model("second", 2), "warsaw");
+    let why = succeeded(&ctl(net, "why second"));
+    let why = Vec::from_iter(why.split_whitespace()).join(" ");
+    assert!(why.contains("only when another site fits; oslo: "), "{why}");
+    assert!(why.contains("leaves only 1 nvidia.com/gpu"), "{why}");
+
+    let stays = |name: &str, gpus: u32| {
+        let mut app = model(name, gpus);
+        app["spec"]["placement"]["require"] = json!(["site = warsaw"]);
+        app
+    };
+    deploy(net, &stays("third", 1), "warsaw");
+    succeeded(&node(net).apply(&stays("third", 2)));
+    until(net, "third", "waits with its old version", |app| {
+        assert_ne!(app["status"]["phase"], "Failed", "{app}");
+        app["status"]
+            .to_string()
+            .contains("waits for capacity at warsaw")
+    });
+    succeeded(&ctl(net, "delete app second --wait"));
+    runs_at(net, "third", "warsaw");
+
+    net.run(&["down"]);
+    net.run(&["up", "--detach", &limit(1)]);
+    wait_for("doctor names the use above the limit", SOON, || {
+        let checks = net.site("oslo").raw("/v1/checks").stdout;
+        let text = "applications at oslo have 2 nvidia.com/gpu, above its limit of 1";
+        String::from_utf8_lossy(&checks)
+            .contains(text)
+            .then_some(())
+    });
+    runs_at(net, "first", "oslo");
 }

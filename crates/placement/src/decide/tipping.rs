@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use krake_model::decision::{Outcome, Target};
+use krake_model::decision::{Filter, Outcome, Target};
 use krake_model::metric::Direction;
 use krake_model::time::Timestamp;
 use krake_spec::constraint::Constraint;
@@ -98,8 +98,18 @@ fn metrics(problem: &Problem) -> Vec<&str> {
     all
 }
 
-/// What keeps the application from the other sites. Only the most frequent obstacle is named.
+/// What keeps the application from the other sites. Only the most frequent obstacle is named. A
+/// site's own refusal comes first, because that site meets all other conditions.
 fn obstacles(others: &[&Judged<'_>]) -> String {
+    let has_refused = |one: &&Judged<'_>| {
+        (one.candidate.rejections.first()).is_some_and(|it| it.filter == Filter::Refused)
+    };
+    let refusing = Vec::from_iter(others.iter().copied().filter(has_refused));
+    let others = if refusing.is_empty() {
+        others
+    } else {
+        &refusing
+    };
     let with = |obstacle: String| {
         let alike = others.iter().filter(|one| first_rejection(one) == obstacle);
         (

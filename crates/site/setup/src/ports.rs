@@ -144,3 +144,41 @@ pub(crate) async fn try_from_outside(
         });
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+    use std::io::{Read as _, Write as _};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn another_server_at_the_public_address_is_named_and_a_free_port_is_not() {
+        let other = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let at = other.local_addr().unwrap();
+        let flags = [
+            ("site.name", "oslo".to_owned()),
+            ("gateway.zone", "apps.test".to_owned()),
+            ("gateway.http", format!("['{at}']")),
+        ];
+        let flags = flags.map(|(key, value)| (key.to_owned(), value));
+        let config = Config::load(None, vec![], &flags).unwrap();
+        let server = std::thread::spawn(move || {
+            let (mut client, _) = other.accept().unwrap();
+            let _ = client.read(&mut [0; 1024]);
+            client.write_all(b"HTTP/1.1 404 Not Found\r\n\r\n").unwrap();
+        });
+        let said = RefCell::new(String::new());
+        find_diversions(&config, |line| said.borrow_mut().push_str(line)).await;
+        let warning = said.take();
+        let expected = format!("at {at}: another server answers with status 404");
+        assert!(
+            warning.contains(&expected) && warning.contains("--disable=traefik"),
+            "{warning}"
+        );
+
+        server.join().unwrap();
+        find_diversions(&config, |line| said.borrow_mut().push_str(line)).await;
+        assert_eq!(said.take(), "");
+    }
+}

@@ -1,6 +1,6 @@
 //! The Debian packages, in a root that has only Debian's essential packages and our dependencies.
 //!
-//! systemd does not run there. Where it matters, a script in its place records the calls.
+//! One test boots it with systemd. In the others, a script in its place records the calls.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -219,6 +219,18 @@ fn an_upgrade_keeps_the_ports_of_the_gateway_open() {
     assert_eq!(calls, "daemon-reload\ntry-restart krake-node.service\n");
     let said = root.run("! krake-node gateway --restart 2>&1");
     assert!(said.contains("nothing was restarted"), "{said}");
+}
+
+#[test]
+fn under_systemd_a_gateway_restarts_beside_its_open_connections() {
+    let (root, here) = (
+        Root::new(),
+        Path::new(REPOSITORY).join("tests/system/packages"),
+    );
+    std::fs::copy(here.join("upgrade.sh"), root.machine.home.join("check.sh")).unwrap();
+    let mut boot = root.machine.command("bash");
+    let said = stdout(boot.arg(here.join("boot.sh")).arg(dist()));
+    assert!(said.contains("HTTP/1.1 404 Not Found"), "{said}");
 }
 
 #[test]

@@ -104,9 +104,9 @@ impl Gateways {
             if let Some(address) = poll.stranger {
                 find(
                     format!(
-                        "has refused a connection to a Service from {address}, which is no pod's address"
+                        "has refused a connection to a Service from {address}, which is the address of no application's pod"
                     ),
-                    "the network may hide the addresses of pods (masquerading). Flannel and Calico do so by default, also between the machines of the cluster. Use the gateway of the Helm chart, which runs in a pod. Or exempt the address of `gateway.pods` from masquerading. Or set `gateway.trust_all_pods = true`, which lets every pod of the backend reach the Services of every namespace",
+                    "a pod that was left over or has just been removed can cause this once; the finding then ends after 10 minutes. If it lasts, the network hides the addresses of pods (masquerading). Flannel and Calico do so by default, also between the machines of the cluster. Use the gateway of the Helm chart, which runs in a pod. Or exempt the address of `gateway.pods` from masquerading. Or set `gateway.trust_all_pods = true`, which lets every pod of the backend reach the Services of every namespace",
                 );
             }
             for (problem, help) in https_findings(&poll, clock::now()) {

@@ -646,7 +646,10 @@ enum Scenario {
     Large,
     /// Writes to a namespace with 500 plain objects, in turn with those to one with 10.
     Plain,
-    /// Writes, moves and exclusive applications on a starved machine, and on a full link.
+    /// Writes, moves and exclusive applications on a starved machine, and on a full link. No
+    /// application should move or stop with 45 busy processes for each core, with 10 that each have
+    /// a session, or on a full link of 10 Mbit/s. With 20 sessions for each core, one can: the nodes
+    /// then get as much processor time as they need when idle.
     Overload,
     /// Time until `leave` says what it waits for, and until a node without a quorum refuses reads.
     Blocked,

@@ -31,7 +31,8 @@ fn dist() -> &'static Path {
         let node = program("krake-node");
         succeeded(&run_within(
             &mut build(node.parent().unwrap(), &output),
-            SOON,
+            // The first run compiles cargo-about.
+            SOON * 5,
         ));
         output
     })
@@ -108,14 +109,14 @@ fn the_packages_the_archive_and_the_image_have_the_notices_of_what_they_link() {
         archive.trim_end_matches(".tar.gz"),
     ] {
         for (file, text) in [
-            ("crates.txt", "== tokio v"),
+            ("crates.txt", "\ntokio v"),
             ("crates.txt", "Tokio Contributors"),
             // This licence is that of a bundled C library.
-            ("crates.txt", "-- zstd/LICENSE"),
+            ("bundled.txt", ": zstd/LICENSE"),
             // The crates of libp2p have no licence file.
-            ("crates.txt", "Parity Technologies (UK) Ltd."),
+            ("crates.txt", "Author: Parity Technologies"),
             ("MIT.txt", "Permission is hereby granted"),
-            ("MPL-2.0.txt", "Mozilla Public License"),
+            ("crates.txt", "Mozilla Public License"),
             ("dashboard.txt", "== svelte"),
             ("rust.html", "Rust Standard Library"),
         ] {

@@ -200,7 +200,7 @@ impl Rules<'_> {
                 "Empty".to_owned()
             }
             // Only a Job beside the service is not done.
-            (AppPhase::Progressing, None) if state == HealthState::Healthy => {
+            (AppPhase::Progressing | AppPhase::Degraded, None) if state == HealthState::Healthy => {
                 let is_moving = self.status.transfer.is_some();
                 if is_moving { "Moving" } else { "Running" }.to_owned()
             }

@@ -111,9 +111,8 @@ async fn open_backend(
             config.name
         )
     })?;
-    driver.limit_devices(whole.device_limits()?);
     let backend = SiteBackend::new(config.name.clone(), driver, config.keep_volumes_for);
-    Ok(Arc::new(backend))
+    Ok(Arc::new(backend.with_device_limits(whole.device_limits()?)))
 }
 
 /// The labels of each backend, as constraints see them.

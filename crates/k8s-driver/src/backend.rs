@@ -572,10 +572,10 @@ impl Backend for KubernetesBackend {
         kubevirt::add_kinds(&mut kinds, &self.images);
         let growth = self.growth.as_deref();
         inner.load().await?;
-        let limits = self.device_limits.lock().clone();
         if inner.capacity().lacks_devices() {
             let dynamic = inner.dynamic_resources().await;
-            inner.capacity().set_devices(limits.clone(), dynamic);
+            let limits = self.device_limits.lock().clone();
+            inner.capacity().set_devices(limits, dynamic);
         }
         let room = inner.capacity().ask(growth, fit::summary).await?;
         Ok(Inventory {
@@ -583,7 +583,6 @@ impl Backend for KubernetesBackend {
             free: room.free,
             largest: room.largest,
             others: room.others,
-            limits,
             kinds,
             real_names: inner.real_names().await?,
             begun: self.begun.load(Ordering::Relaxed),

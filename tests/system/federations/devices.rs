@@ -133,6 +133,12 @@ fn a_limit_keeps_a_move_and_a_revision_waiting_and_a_lowered_one_is_reported() {
             .to_string()
             .contains("waits for capacity at warsaw")
     });
+    net.run(&["chaos", "kill", "warsaw", "--node-only"]);
+    net.run(&["chaos", "restart", "warsaw"]);
+    // The site has looked at the waiting revision by the time that it runs a new application.
+    deploy(net, &stays("witness", 0), "warsaw");
+    says(net, "third", "waits for capacity at warsaw");
+    assert_eq!(running(net), 3);
     succeeded(&ctl(net, "delete app second --wait"));
     runs_at(net, "third", "warsaw");
 
@@ -146,4 +152,38 @@ fn a_limit_keeps_a_move_and_a_revision_waiting_and_a_lowered_one_is_reported() {
             .then_some(())
     });
     runs_at(net, "first", "oslo");
+}
+
+#[test]
+fn the_jobs_that_follow_a_rollout_take_turns_within_the_limit() {
+    let net = &Testnet::small(&[
+        "--sites=5",
+        "--no-gateways",
+        "--set=capacity.nvidia.com/gpu=2",
+    ]);
+    let mut server = model("server", 1)["spec"]["source"]["manifests"][0].take();
+    server["metadata"]["namespace"] = "default".into();
+    // Without a surge, the pods at the cluster show the limit.
+    server["spec"]["strategy"] = json!({"type": "Recreate"});
+    succeeded(&node(net).apply(&server));
+    runs_at(net, "objects", "warsaw");
+
+    let mut spec = pod(1);
+    spec["restartPolicy"] = "Never".into();
+    let job = |name| {
+        json!({"apiVersion": "batch/v1", "kind": "Job",
+        "metadata": {"name": name, "namespace": "default", "annotations": {"krake.dev/with-namespace": "true"}},
+        "spec": {"template": {"metadata": {"annotations": {"testnet.krake.dev/run-for": "2s"}}, "spec": spec}}})
+    };
+    server["spec"]["template"]["spec"]["containers"][0]["image"] = "cuda:2".into();
+    for object in [server, job("a"), job("b"), job("c")] {
+        succeeded(&node(net).apply(&object));
+    }
+    for name in ["a", "b", "c"] {
+        wait_for("the Job succeeds", SOON, || {
+            assert!(running(net) <= 2);
+            (node(net).get(&["jobs", name])?["status"]["succeeded"] == 1).then_some(())
+        });
+    }
+    runs_at(net, "objects", "warsaw");
 }

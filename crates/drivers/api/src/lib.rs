@@ -60,10 +60,8 @@ pub struct Inventory {
     /// The most that is free on one machine, for each resource by itself. Nothing larger fits.
     pub largest: Resources,
     /// The free amounts of other resources by their name at the backend, such as `nvidia.com/gpu`.
-    /// At most 16.
+    /// At most 16, each within [`Backend::limit_devices`].
     pub others: BTreeMap<String, u64>,
-    /// What [`Backend::limit_devices`] has set. `others` is within these limits.
-    pub limits: BTreeMap<std::sync::Arc<str>, u64>,
     /// API kinds that the backend serves, as `group/version/Kind`, sorted.
     pub kinds: Vec<String>,
     /// The namespaces of the federation whose Services have their full names at the backend.

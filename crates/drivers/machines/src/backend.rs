@@ -134,7 +134,6 @@ impl Backend for Machines {
             .collect();
         let (total, free, largest) = (room.total, room.free, room.largest);
         Ok(Inventory {
-            limits: BTreeMap::new(),
             total,
             free,
             largest,

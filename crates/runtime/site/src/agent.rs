@@ -37,6 +37,7 @@ use krake_model::{AppKey, AppUid, Resources};
 use krake_node_catalog::controller::{self, Queue};
 use krake_node_catalog::records::CopyReport;
 use krake_node_federation::federation::Federation;
+use krake_workload::requests::Amounts;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 
@@ -72,6 +73,8 @@ pub struct SiteBackend {
     /// What each of the federation's applications needed there at that time. Only kept when the
     /// operator has set a limit.
     pub own: Mutex<BTreeMap<AppUid, Resources>>,
+    /// The operator's limits of devices.
+    device_limits: Amounts,
     /// Capacity that is promised to owners.
     pub reservations: Mutex<Reservations>,
     /// What owners have said of their copies, and the prices that follow from it.
@@ -103,6 +106,13 @@ pub struct SiteBackend {
 }
 
 impl SiteBackend {
+    /// Limits the devices that it offers.
+    pub fn with_device_limits(mut self, limits: Amounts) -> Self {
+        self.driver.limit_devices(limits.clone());
+        self.device_limits = limits;
+        self
+    }
+
     /// A backend that has not been asked yet.
     pub fn new(name: String, driver: Arc<dyn Backend>, keep_volumes_for: Option<Duration>) -> Self {
         Self {
@@ -111,6 +121,7 @@ impl SiteBackend {
             inventory: Mutex::new(Err(NOT_ASKED.to_owned())),
             silent_since: Mutex::default(),
             own: Mutex::default(),
+            device_limits: Amounts::new(),
             reservations: Mutex::default(),
             market: Mutex::default(),
             promising: tokio::sync::Mutex::default(),

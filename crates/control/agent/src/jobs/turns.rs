@@ -27,6 +27,8 @@ pub struct Turns {
     granted: BTreeMap<String, u64>,
     /// The digests of the Jobs that have ended, and the titles of those that have failed.
     ended: BTreeSet<String>,
+    /// The titles of the Jobs that have lost their precedence.
+    queued: BTreeSet<String>,
 }
 
 impl Turns {
@@ -105,11 +107,30 @@ impl Turns {
                 && !assignment.app.is_job()
                 && job.settings().require().is_empty()
                 && !self.has_ended(one)
+                && !self.queued.contains(&title(one))
         });
         first.sort_by_key(|(one, _)| self.pods(one) == 0);
         let left = OF_ROLLOUT_MAX.saturating_sub(self.first_of_others);
         held.extend(first.drain(left.min(first.len())..));
         [first, held]
+    }
+
+    /// The titles of the Jobs that have precedence and no pods yet, from the last one to the first.
+    /// Forgets the Jobs that the assignment no longer has.
+    pub fn about_to_go_first(&mut self, assignment: &Assignment) -> Vec<String> {
+        let all = &assignment.manifests;
+        self.queued
+            .retain(|job| all.iter().any(|one| title(one) == *job));
+        let [mut first, _] = self.by_precedence(assignment);
+        first.retain(|(one, _)| self.pods(one) == 0);
+        // Helm waits for a hook.
+        first.sort_by_key(|(_, job)| !job.settings().is_hook());
+        Vec::from_iter(first.into_iter().rev().map(|(one, _)| title(one)))
+    }
+
+    /// Takes the precedence from the Job with this title.
+    pub fn send_to_queue(&mut self, job: String) {
+        self.queued.insert(job);
     }
 
     /// How many of its Jobs run with precedence.

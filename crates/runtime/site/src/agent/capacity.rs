@@ -3,6 +3,7 @@
 mod apart;
 mod devices;
 mod exchange;
+mod growth;
 pub(super) mod probe;
 mod queue;
 mod shedding;
@@ -12,10 +13,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use krake_agent::machine::Machine;
-use krake_agent::queue::amounts_of;
 use krake_agent::requests::{Request, Verdict};
-use krake_agent::reservations::{Room, UNLIMITED, shown};
-use krake_driver::{BackendError, Code, Inventory, Observed, Workload};
+use krake_agent::reservations::{Room, UNLIMITED};
+use krake_driver::{BackendError, Code, Inventory, Workload};
 use krake_model::application::Assignment;
 use krake_model::jobs::{JobState, JobStatus};
 use krake_model::{AppKey, AppUid, Resources, Viewed as _};
@@ -421,59 +421,6 @@ impl Capacity {
         let free = backend.inventory.lock().as_ref().map(|it| it.free).ok();
         let own = self.room_of(workload.uid, backend);
         self.room(backend, free.unwrap_or_default().saturating_add(&own))
-    }
-
-    /// Checks that the operator's limit leaves enough for a new version of an application that runs
-    /// here, and keeps that room for it.
-    pub(super) fn may_grow(
-        &self,
-        backend: &SiteBackend,
-        next: &Assignment,
-        observed: &Observed,
-    ) -> Result<(), String> {
-        let devices = devices::limits_of(backend);
-        if self.limit == UNLIMITED && devices.is_empty() {
-            return Ok(());
-        }
-        let before = self.context.ledger.get(&next.uid);
-        let before = before.filter(|before| {
-            !before.delete && before.backend == next.backend && before.epoch < next.epoch
-        });
-        let Some(before) = before else {
-            return Ok(());
-        };
-        let needs = |assignment: &Assignment| {
-            let needs = needs_of(&self.open_manifests(assignment)).unwrap_or_default();
-            needs.with_pods(
-                u64::from(observed.wanted).saturating_sub(observed.completed.len() as u64),
-            )
-        };
-        let [had, wants] =
-            [&before, next].map(|one| amounts_of(&Resources::ZERO, &self.open_manifests(one)));
-        if devices.keys().any(|name| wants.get(name) > had.get(name))
-            && let Some(why) =
-                self.device_objection(backend, &self.open_workload(next), &UNLIMITED)(&[])
-        {
-            return Err(format!("the old version keeps running, because {why}"));
-        }
-        let (before, after) = (needs(&before), needs(next));
-        let growth = after.saturating_sub(&before);
-        if growth == Resources::ZERO {
-            return Ok(());
-        }
-        let room = self.room(backend, UNLIMITED);
-        let mut table = backend.reservations.lock();
-        let left = table.left_of_limit(&room, &[next.uid]);
-        // The limit may have been lowered below what runs. Only what grows is held against it.
-        if !growth.fits(&left.saturating_sub(&before)) {
-            return Err(format!(
-                "the old version keeps running, because the limit that the site's operator has set leaves the new one only {}",
-                shown(&left)
-            ));
-        }
-        table.assigned(self.open_workload(next), after);
-        table.applied(&next.uid, now().plus_millis(COUNTED_WITHIN_MS));
-        Ok(())
     }
 
     /// Whether an owner after the one of `term` has placed the application at other sites.

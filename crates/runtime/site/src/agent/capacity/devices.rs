@@ -43,14 +43,6 @@ fn devices_of(workload: &Workload, needs: &Resources) -> Amounts {
     all
 }
 
-pub(super) fn limits_of(backend: &SiteBackend) -> Amounts {
-    let inventory = backend.inventory.lock();
-    inventory
-        .as_ref()
-        .map(|it| it.limits.clone())
-        .unwrap_or_default()
-}
-
 impl Capacity {
     /// What each application has of the devices, or has been promised.
     fn devices_taken(&self, backend: &SiteBackend) -> BTreeMap<AppUid, Amounts> {
@@ -75,7 +67,7 @@ impl Capacity {
         workload: &Workload,
         needs: &Resources,
     ) -> impl Fn(&[AppUid]) -> Option<String> + Send + use<> {
-        let mut limits = limits_of(backend);
+        let mut limits = backend.device_limits.clone();
         let wanted = if limits.is_empty() {
             Amounts::new()
         } else {
@@ -102,10 +94,10 @@ impl Capacity {
     pub(crate) fn device_findings(&self) -> Vec<(String, String)> {
         let (site, mut found) = (&self.context.federation.site, Vec::new());
         for backend in self.context.backends.iter() {
-            for (name, limit) in limits_of(backend) {
+            for (name, &limit) in &backend.device_limits {
                 let residents = self.residents(backend).into_iter();
                 let sum = residents
-                    .filter_map(|one| one.amounts.get(&name).copied())
+                    .filter_map(|one| one.amounts.get(name).copied())
                     .fold(0, u64::saturating_add);
                 found.extend((sum > limit).then(|| (
                     format!("applications at {site} have {sum} {name}, above its limit of {limit}"),

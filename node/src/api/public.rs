@@ -1,5 +1,6 @@
 //! Checks for `krakectl doctor` that each gateway itself answers at its public addresses.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -45,7 +46,14 @@ pub(crate) async fn try_gateways(
         let asked = (offers.public.iter()).filter(|(protocol, _)| {
             runs && (**protocol == Protocol::Http || **protocol == Protocol::Tls && offers.direct)
         });
+        // A loopback address leads to the gateway only on its own host.
+        let is_loopback = |link: &String| {
+            link.parse()
+                .is_ok_and(|at: SocketAddr| at.ip().is_loopback())
+        };
+        let is_near = at.node == federation.own || offers.links.iter().any(is_loopback);
         let addresses = asked.flat_map(|(_, addresses)| addresses);
+        let addresses = addresses.filter(|address| is_near || !address.ip().is_loopback());
         targets.extend(addresses.map(|address| (name, *address, offers.direct)));
     }
     let tried = targets.into_iter().map(async |(name, address, is_direct)| {

@@ -93,8 +93,13 @@ fn health_is_true(team: &Team, release: &Release, scene: &Scene<'_>) -> Result<(
             scene.findings
         );
     }
+    // Clients may enter only at the gateways that its constraints allow.
+    let mut running = SITES
+        .iter()
+        .filter(|(site, _)| scene.sites.dead != Some(site));
+    let is_cut_off = team.is_exposed && !running.any(|(site, _)| is_allowed(team, site));
     ensure!(
-        state != "down" || pods.is_empty(),
+        state != "down" || pods.is_empty() || is_cut_off,
         "it is called down, and has pods"
     );
     ensure!(

@@ -129,6 +129,8 @@ impl History {
         }
         let horizons = places.values().map(Place::horizon);
         let written = horizons.filter(|horizon| *horizon != i64::MAX).max();
+        // Some places write between the times at which all do.
+        let written = written.map(|time| time - time.rem_euclid(hour.saved_every()));
         let until = period
             .until
             .as_millis()

@@ -137,10 +137,13 @@ fn play(script: &Script) -> Stored {
                         gib: 4.0,
                         ..Size::default()
                     },
-                    from: if (script.is_down)(site, at) {
-                        START
-                    } else {
-                        time
+                    from: match (script.is_down)(site, at) {
+                        true => {
+                            let before =
+                                (0..at).rfind(|at| (script.cores)(site, *at) != Some(cores));
+                            START + before.map_or(0, |at| at + 1) * 1000
+                        }
+                        false => time,
                     },
                     to: None,
                 }));
@@ -155,7 +158,7 @@ fn play(script: &Script) -> Stored {
                 };
                 (AppKey::new("default", "shop"), resident)
             });
-            if second % 300 == 0 {
+            if second % 300 == 0 || book.is_urgent() {
                 let changes = book.take_changes();
                 let days = changes.days.into_iter();
                 stored
@@ -289,6 +292,37 @@ fn a_short_outage_of_a_node_is_accounted_afterwards_and_stays_a_failure() {
         (0.0, 1)
     );
     agrees(report.total.actual, calculate(STEADY.cores));
+}
+
+#[test]
+fn crashes_lose_neither_the_first_minutes_of_a_site_nor_a_pod_that_has_gone() {
+    let cores = |site: &str, second| {
+        let is_here = (0..140).contains(&second) || (620..800).contains(&second);
+        (site == "DE" && is_here).then_some(2.0)
+    };
+    let is_down = |site: &str, second| site == "DE" && [60, 180, 840].contains(&second);
+    let script = Script {
+        cores,
+        is_down,
+        ..STEADY
+    };
+    agrees(play(&script).report(By::App).total.actual, calculate(cores));
+}
+
+#[test]
+fn a_report_ends_at_the_last_time_at_which_all_sites_write() {
+    let cores = |site: &str, second| (site == "DE" && second < 24 * 3600 - 200).then_some(2.0);
+    let is_down = |_: &str, second| second > 24 * 3600 - 100;
+    let script = Script {
+        cores,
+        is_down,
+        ..STEADY
+    };
+    let total = play(&script).report(By::App).total;
+    assert!(
+        (total.hours - (24.0 - 1.0 / 12.0)).abs() < 1e-6,
+        "{total:?}"
+    );
 }
 
 #[test]

@@ -81,7 +81,8 @@ impl Accountant {
                     records::write(watts),
                 )]);
             }
-            if std::mem::replace(&mut saved, round(now)) != round(now) {
+            let is_time = std::mem::replace(&mut saved, round(now)) != round(now);
+            if is_time || accounts.iter().any(|one| one.book.is_urgent()) {
                 self.save(&mut accounts, outbox);
             }
         }

@@ -21,7 +21,7 @@ const HOLDS_FOR_PRICE: u64 = 3;
 /// a round, and a gain that they have missed begins no new one.
 const HOLDS_FOR_LARGE_GAIN: u64 = 60;
 /// Such a gain, for each core. A round in a healthy federation seldom leaves one.
-const LARGE_GAIN: f64 = 0.15;
+const LARGE_GAIN: f64 = 0.2;
 /// What an application must gain for each core at the beginning of a round, beyond all least steps.
 const MARGIN: f64 = 0.04;
 /// The time in which that falls to 0, in multiples of `holdFor`.

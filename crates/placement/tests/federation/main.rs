@@ -26,23 +26,9 @@ fn seeds(default: u64) -> std::ops::Range<u64> {
         .unwrap_or(default)
 }
 
-/// Checks the times of the last moves of crowds. Nothing moves after five minutes, unless lost
-/// messages have left a large gain. That is rare, and its round ends after 60 holds.
-fn assert_at_rest(lasts: &[u64], loss_percent: u64) {
-    let late = lasts.iter().filter(|last| **last >= 5 * MINUTE).count();
-    let allowed = if loss_percent == 0 {
-        0
-    } else {
-        lasts.len() / 8
-    };
-    let have_ended = lasts
-        .iter()
-        .all(|last| *last < 60 * HOLD.as_millis() as u64 + MINUTE);
-    assert!(late <= allowed && have_ended, "not at rest: {lasts:?}");
-}
-
 /// Lets crowds arrive, and returns how far each is from the best assignment at the end, in percent.
-/// Those of even seeds arrive within two seconds, the others within a minute.
+/// Those of even seeds arrive within two seconds, the others within a minute. Nothing may move
+/// after five minutes.
 fn settle(sites: usize, load: f64, loss_percent: u64, seeds: std::ops::Range<u64>) -> Vec<f64> {
     let gap = |seed| {
         let crowd = Crowd::new(seed, sites, load);
@@ -61,6 +47,7 @@ fn settle(sites: usize, load: f64, loss_percent: u64, seeds: std::ops::Range<u64
             counts.messages,
         );
         assert_eq!(simulation.unplaced(), 0, "all of them fit");
+        assert!(last < 5 * MINUTE, "they have come to rest");
         assert!(
             counts.least_rise >= -1e-9,
             "an exchange has lowered the total"
@@ -69,11 +56,9 @@ fn settle(sites: usize, load: f64, loss_percent: u64, seeds: std::ops::Range<u64
             counts.pending, 0,
             "a site has promised room that it does not have"
         );
-        (gap, last)
+        gap
     };
-    let (gaps, lasts): (Vec<_>, Vec<_>) = seeds.map(gap).unzip();
-    assert_at_rest(&lasts, loss_percent);
-    gaps
+    seeds.map(gap).collect()
 }
 
 fn assert_near(gaps: &[f64], mean: f64, most: f64) {
@@ -101,7 +86,6 @@ fn a_crowd_comes_to_rest_although_messages_get_lost() {
 
 #[test]
 fn a_crowd_with_minimum_gains_comes_to_rest() {
-    let mut lasts = Vec::new();
     for seed in seeds(6) {
         let mut simulation = Simulation::new(Crowd::new(seed, 5, 0.85), seed, 100, 2);
         simulation.use_min_gains();
@@ -113,9 +97,8 @@ fn a_crowd_with_minimum_gains_comes_to_rest() {
             moves.len()
         );
         assert_eq!(simulation.unplaced(), 0, "all of them fit");
-        lasts.push(last);
+        assert!(last < 5 * MINUTE, "they have come to rest");
     }
-    assert_at_rest(&lasts, 2);
 }
 
 /// If rounds did not last longer for large gains, these crowds would stay 6 to 7 % below the bound.

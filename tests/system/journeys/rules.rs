@@ -97,7 +97,9 @@ fn health_is_true(team: &Team, release: &Release, scene: &Scene<'_>) -> Result<(
     let mut running = SITES
         .iter()
         .filter(|(site, _)| scene.sites.dead != Some(site));
-    let is_cut_off = team.is_exposed && !running.any(|(site, _)| is_allowed(team, site));
+    let is_cut_off = team.is_exposed
+        && !running.any(|(site, _)| is_allowed(team, site))
+        && is_reported(team, scene, "no public gateway reaches the site");
     ensure!(
         state != "down" || pods.is_empty() || is_cut_off,
         "it is called down, and has pods"

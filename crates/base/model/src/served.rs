@@ -120,7 +120,7 @@ impl ServedState {
             Self::Unreachable => "check the Service's `targetPort`, and let each NetworkPolicy admit the gateway: see docs/reference/gateway.md#network-policies".to_owned(),
             Self::NoController => format!("ask the operator of {site} to check its ingress controller, and `gateway.ingress_http`"),
             Self::NoGateway => format!("start the gateway of {site}: its operator runs `krake-node gateway`"),
-            Self::NoLink => format!("ask the operators to start a public gateway, and to check its link with the gateway of {site}"),
+            Self::NoLink => format!("ask the operators to start a public gateway at a site that its constraints allow, and to check its link with the gateway of {site}"),
         })
     }
 }

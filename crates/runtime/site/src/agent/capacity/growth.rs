@@ -13,9 +13,12 @@ use serde_json::Value;
 use super::{COUNTED_WITHIN_MS, Capacity};
 use crate::agent::SiteBackend;
 
+const ADVICE: &str =
+    "Request less, remove other work from this site, or ask its operator to raise `[capacity]`";
+
 impl Capacity {
     /// Checks that the operator's limit leaves enough for a new version of an application that runs
-    /// here, and keeps that room for it. A Job that would exceed the limit loses its precedence, and
+    /// here, and reserves that capacity. A Job that would exceed the limit loses its precedence, and
     /// so waits in the queue without holding the version back.
     pub(in crate::agent) fn may_grow(
         &self,
@@ -42,7 +45,8 @@ impl Capacity {
             return Ok(());
         };
         let grown = self.grown(backend, &self.open_manifests(&before), next, observed);
-        let grown = grown.map_err(|why| format!("the old version keeps running, because {why}"))?;
+        let grown = grown
+            .map_err(|why| format!("the old version keeps running, because {why}. {ADVICE}"))?;
         if let Some(needs) = grown {
             let workload = self.open_workload(next);
             let mut table = backend.reservations.lock();

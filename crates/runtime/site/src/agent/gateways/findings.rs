@@ -104,7 +104,7 @@ impl Gateways {
             if let Some(address) = poll.stranger {
                 find(
                     format!(
-                        "has refused a connection to a Service from {address}, which is the address of no application's pod"
+                        "has refused a connection to a Service from {address}, which is not a pod of an application"
                     ),
                     "a pod that was left over or has just been removed can cause this once; the finding then ends after 10 minutes. If it lasts, the network hides the addresses of pods (masquerading). Flannel and Calico do so by default, also between the machines of the cluster. Use the gateway of the Helm chart, which runs in a pod. Or exempt the address of `gateway.pods` from masquerading. Or set `gateway.trust_all_pods = true`, which lets every pod of the backend reach the Services of every namespace",
                 );

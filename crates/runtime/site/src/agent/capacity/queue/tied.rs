@@ -72,6 +72,7 @@ impl Answer {
 }
 
 const QUEUED: Answer = Answer::Waits("its turn in the queue");
+const BEYOND_LIMIT: Answer = Answer::Waits("a device that the site's operator has limited");
 /// The answer to a Job that needs more of its quota than is left.
 pub(crate) const BEYOND_QUOTA: Answer = Answer::Waits("the quota of its namespace");
 
@@ -357,8 +358,14 @@ impl Capacity {
                 false,
             );
         }
-        let has_power = self.power_objection(&workload, ticket.needs)(&[]).is_none();
-        (if has_power { QUEUED } else { Answer::Power }, is_new)
+        let answer = if self.power_objection(&workload, ticket.needs)(&[]).is_some() {
+            Answer::Power
+        } else if self.device_objection(backend, &workload, &ticket.needs)(&[]).is_some() {
+            BEYOND_LIMIT
+        } else {
+            QUEUED
+        };
+        (answer, is_new)
     }
 
     /// Starts the run of a CronJob whose capacity is counted in advance, if the power limit allows.

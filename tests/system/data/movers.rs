@@ -215,6 +215,9 @@ fn a_sidecar_that_breaks_its_pod_is_removed(net: &Testnet) {
     let senders = "pods -l krake.dev/transfer";
     assert!(level.starts_with("s0:c"), "{level}");
     assert!(get(senders, "..seLinuxOptions.level").contains(&level));
+    for pods in ["pod first-0", senders] {
+        assert!(get(pods, "..seLinuxChangePolicy").contains("Recursive"));
+    }
     assert_eq!(get(senders, "..persistentVolumeClaim.readOnly"), "");
 }
 

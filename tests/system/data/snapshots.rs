@@ -137,6 +137,51 @@ fn a_sealed_chart(net: &Testnet) {
     policy(None);
 }
 
+fn finds_the_class(net: &Testnet) {
+    wait_for("the node has found the class", SOON, || {
+        let checks = net.site(FIRST).raw("/v1/checks");
+        let said = String::from_utf8(checks.stdout).ok()?;
+        let of_first = |line: &&str| line.contains(FIRST) && line.contains("snapshot_class");
+        (checks.status.success() && !said.split('}').any(|one| of_first(&one))).then_some(())
+    });
+}
+
+#[test]
+fn snapshots_keep_their_interval_also_after_a_restart() {
+    programs();
+    let _alone = MACHINE.lock();
+    let net = &Testnet::small(&[
+        "--kube=containers",
+        "--sites=2",
+        "--gateways",
+        "--set=backends.snapshot_class=snap",
+        "--set=backends.snapshot_interval=50s",
+    ]);
+    let _storage = install(net, FIRST);
+    finds_the_class(net);
+    let (namespace, name) = ("default", "db");
+    let app = &App {
+        net,
+        namespace,
+        name,
+    };
+    let mut manifest = application();
+    manifest["spec"]["failover"] = json!({"detectAfter": "5m"});
+    let _db = Postgres::start(net, &manifest, 1);
+    app.change(&json!({"standby": {"every": "5s", "maxLoss": "1h"}}));
+    let captured = |status: &Value| time_of(&status["standby"]["capturedAt"]);
+    let first = captured(&app.until("has a standby", |status| has_reason(status, "Refreshed")));
+    net.run(&["chaos", "kill", FIRST, "--node-only"]);
+    net.run(&["chaos", "restart", FIRST]);
+    let next = captured(&app.until("has a new capture", |status| captured(status) > first));
+    let distance = next.unwrap().duration_since(first.unwrap()).unwrap();
+    assert!(distance >= Duration::from_secs(49), "{distance:?}");
+    app.change(&json!({"standby": {"every": "5s", "maxLoss": "45s"}}));
+    app.until("says why it is too old", |status| {
+        status.to_string().contains("only one snapshot in 50 s")
+    });
+}
+
 #[test]
 fn a_standby_whose_snapshots_fail_uses_pauses_from_the_next_rollout_on() {
     programs();
@@ -148,12 +193,7 @@ fn a_standby_whose_snapshots_fail_uses_pauses_from_the_next_rollout_on() {
         &mut inside(net, FIRST, &[], "touch /tmp/storage/unsupported"),
         SOON,
     ));
-    wait_for("the node has found the class", SOON, || {
-        let checks = net.site(FIRST).raw("/v1/checks");
-        let said = String::from_utf8(checks.stdout).ok()?;
-        let of_first = |line: &&str| line.contains(FIRST) && line.contains("snapshot_class");
-        (checks.status.success() && !said.split('}').any(|one| of_first(&one))).then_some(())
-    });
+    finds_the_class(net);
     let (namespace, name) = ("default", "db");
     let app = &App {
         net,

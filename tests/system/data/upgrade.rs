@@ -143,7 +143,21 @@ fn no_pod_restarts_no_job_runs_twice_and_no_request_fails() {
                 .ok_or(format!("{}: {answer:?}", site.name))
         })
     };
+    let ticks_again = || {
+        let ticks = || {
+            note_runs();
+            runs.lock()
+                .keys()
+                .filter(|name| name.starts_with("tick"))
+                .count()
+        };
+        let before = ticks();
+        wait_for("the CronJob runs", SOON, || {
+            (ticks() > before).then_some(())
+        });
+    };
     wait_for("all gateways serve", SOON, || ask().ok());
+    ticks_again();
 
     while_asking(ask, || {
         install(&program("krake-node"), programs.path(), "krake-node");
@@ -176,6 +190,7 @@ fn no_pod_restarts_no_job_runs_twice_and_no_request_fails() {
             };
             (0..JOBS).all(has_ended).then_some(())
         });
+        ticks_again();
     });
     let runs = runs.into_inner();
     assert!(

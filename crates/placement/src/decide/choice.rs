@@ -238,12 +238,12 @@ fn timed(
         .map_or(problem.now, |(_, since)| *since);
     let lasted = problem.now.millis_since(since);
     let hold = hold(problem, own);
+    // The lead keeps its time, or a frequent CronJob would prevent every move.
+    if problem.activity == Activity::RunsJobs && is_optional {
+        let reason = format!("{why}; it moves when its running Jobs and Pods have ended");
+        return stay(reason, Some((best.site.target.clone(), since)));
+    }
     if hard || problem.trigger == Trigger::SpecChanged || lasted >= hold {
-        // The lead keeps its time, or a frequent CronJob would prevent every move.
-        if problem.activity == Activity::RunsJobs && is_optional {
-            let reason = format!("{why}; it moves when its running Jobs have ended");
-            return stay(reason, Some((best.site.target.clone(), since)));
-        }
         return moved(explain_move(problem, judged, &why));
     }
     let (lasted, hold) = (lasted / 1000, hold / 1000);

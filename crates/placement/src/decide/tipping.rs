@@ -9,7 +9,7 @@ use krake_model::time::Timestamp;
 use krake_spec::constraint::Constraint;
 
 use super::wording::{amount, counted, first_rejection};
-use super::{Choice, Judged, Problem, choose, judge_all, order};
+use super::{Activity, Choice, Judged, Problem, choose, judge_all, order};
 
 /// The most metrics, or sites with the same obstacle, that the sentence names.
 const NAMED_MAX: usize = 3;
@@ -162,7 +162,11 @@ pub fn what_would_move(problem: &Problem) -> Option<String> {
         return Some(format!("now, to {to}: {}", now.reason));
     }
     if let Some((to, _)) = now.better_since {
-        return Some(format!("soon, to {to}: {}", now.reason));
+        let when = match problem.activity {
+            Activity::RunsJobs => "later",
+            _ => "soon",
+        };
+        return Some(format!("{when}, to {to}: {}", now.reason));
     }
     let others = Vec::from_iter(judged.iter().filter(|one| !is_own(one)));
     let Some(rival) = others.first().filter(|one| one.candidate.score.is_some()) else {

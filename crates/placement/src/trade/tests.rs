@@ -523,7 +523,7 @@ fn a_price_that_the_round_has_seen_does_not_begin_another() {
 
 #[test]
 fn a_round_is_three_times_as_long_while_a_large_gain_is_left() {
-    let last = last_bid(&mut Trade::default(), &mut crowded(Some(0.4)), 200).unwrap();
+    let last = last_bid(&mut Trade::default(), &mut crowded(Some(0.3)), 200).unwrap();
     assert!((118..120).contains(&last), "{last}");
 }
 

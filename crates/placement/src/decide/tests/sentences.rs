@@ -120,6 +120,20 @@ proptest! {
 }
 
 #[test]
+fn a_move_that_waits_for_running_work_is_not_promised_soon() {
+    let mut problem = problem(vec![site("stockholm", 900.0), site("paris", 70.0)]);
+    problem.policy.weights = BTreeMap::from([("carbon".to_owned(), 1.0)]);
+    (problem.current, problem.trigger) = (Some(target("stockholm")), Trigger::Plan);
+    assert!(what_would_move(&problem).unwrap().starts_with("soon, "));
+    problem.activity = Activity::RunsJobs;
+    let said = what_would_move(&problem).unwrap();
+    assert!(
+        said.starts_with("later, ") && said.ends_with("have ended"),
+        "{said}"
+    );
+}
+
+#[test]
 fn a_worse_site_is_behind_and_the_way_to_it_has_units() {
     let mut problem = problem(vec![site("stockholm", 20.0), site("paris", 70.0)]);
     problem.policy.weights = BTreeMap::from([("carbon".to_owned(), 1.0)]);

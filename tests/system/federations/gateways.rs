@@ -259,6 +259,10 @@ fn a_restart_keeps_streams_and_doctor_notices_another_server_at_the_public_addre
     });
 
     let old = net.restart_gateway("dresden");
+    for site in net.sites() {
+        let checks = succeeded(&site.raw("/v1/checks"));
+        assert!(!checks.contains("has no link"), "{checks}");
+    }
     open.write_all(b"Host: any\r\nConnection: close\r\n\r\n")
         .unwrap();
     let mut answer = String::new();

@@ -6,6 +6,7 @@ mod findings;
 mod served;
 pub mod usage;
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -52,6 +53,8 @@ const DUTY: u32 = 5;
 pub struct GatewayState {
     /// Its last poll, and when that came.
     heard: Mutex<Option<(Arc<Poll>, Instant)>>,
+    /// When it last had a link with each other gateway.
+    linked_at: Mutex<BTreeMap<String, Instant>>,
     /// Tells that its announcement is new.
     pub(super) announced: Notify,
     /// Tells that its ports, links or probes are new, or the pods that it knows to be unready.
@@ -165,6 +168,11 @@ impl Gateways {
             ));
         }
         *state.heard.lock() = Some((Arc::clone(&poll), Instant::now()));
+        let linked = poll
+            .linked
+            .iter()
+            .map(|name| (name.clone(), Instant::now()));
+        state.linked_at.lock().extend(linked);
         (backend.driver).note_answers(poll.answered.clone().map(Arc::new));
         if before
             .as_ref()

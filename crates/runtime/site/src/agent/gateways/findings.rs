@@ -1,11 +1,16 @@
 //! What is wrong with the gateways of this site, for `krakectl doctor`.
 
+use std::time::Duration;
+
 use krake_model::Timestamp;
 use krake_node_catalog::clock;
 use krake_traffic::gateway_name;
 use krake_traffic::routes::Poll;
 
 use super::Gateways;
+
+/// After the restart of a gateway, its links may take so long to return.
+const LINK_TIME: Duration = Duration::from_secs(15);
 
 /// The words for the certificates that a finding does not name.
 fn likewise(count: usize) -> String {
@@ -76,7 +81,11 @@ impl Gateways {
                 let can_link = !(relayed.contains(&at.node)
                     || own.announcement.links.is_empty() && gateway.announcement.links.is_empty());
                 let works = !gateway.is_silent && !unheard.contains_key(&at.node);
-                **other != name && can_link && works && !poll.linked.contains(*other)
+                let linked_at = backend.gateway.linked_at.lock().get(*other).copied();
+                **other != name
+                    && can_link
+                    && works
+                    && linked_at.is_none_or(|at| at.elapsed() > LINK_TIME)
             });
             let unlinked =
                 unlinked.map(

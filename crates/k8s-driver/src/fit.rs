@@ -117,11 +117,8 @@ struct Found {
 }
 
 fn answer(question: &Question<'_>) -> Result<(), NoRoom> {
-    if let Some((name, left)) = question.exceeded_limit() {
-        let left = shown(name, left);
-        return Err(NoRoom(format!(
-            "the limit that the site's operator has set leaves only {left}"
-        )));
+    if let Some(why) = question.exceeded_limit() {
+        return Err(NoRoom(why));
     }
     let (own, others): (Vec<usize>, Vec<usize>) =
         (0..question.coming.len()).partition(|index| question.coming[*index].promised_to.is_none());

@@ -75,7 +75,11 @@ fn a_site_shares_some_of_its_gpus_and_reports_their_hours() {
     succeeded(&ctl(net, "delete app first --wait"));
     runs_at(net, "second", "warsaw");
     succeeded(&node(net).apply(&model("second", 4)));
-    let waiting = says(net, "second", "only 3 nvidia.com/gpu");
+    let waiting = says(
+        net,
+        "second",
+        "allows only 3 nvidia.com/gpu, and it needs 4",
+    );
     assert_ne!(waiting["status"]["phase"], "Failed", "{waiting}");
     succeeded(&ctl(net, "delete app second --wait"));
 
@@ -111,6 +115,7 @@ fn a_cron_job_keeps_its_gpus_between_runs_and_overlaps_only_within_the_limit() {
     deploy(net, &cron, "warsaw");
     succeeded(&node(net).apply(&model("late", 1)));
     says(net, "late", "leaves only 0 nvidia.com/gpu");
+    says(net, "late", "for capacity for nvidia.com/gpu, 0m CPU");
     wait_for("the second run waits", SOON * 2, || {
         let jobs = net.site("warsaw").cluster_get(&["jobs", "-A"])?;
         let is_held = jobs["items"][1]["spec"]["suspend"] == true;
@@ -248,6 +253,26 @@ fn a_sealed_chart_with_a_volume_keeps_to_the_limits_through_upgrades_and_restart
         });
     }
     assert_eq!(server()["spec"]["containers"][0]["image"], "cuda:2");
+}
+
+#[test]
+fn doctor_names_a_rolling_update_that_stays_above_the_limit() {
+    let limit = "--set=capacity.nvidia.com/gpu=3";
+    let net = &Testnet::small(&["--sites=5", "--no-gateways", limit]);
+    let mut app = model("model", 2);
+    deploy(net, &app, "warsaw");
+    let spec = &mut app["spec"]["source"]["manifests"][0]["spec"];
+    spec["template"]["spec"]["containers"][0]["image"] = "cuda:2".into();
+    spec["minReadySeconds"] = 500.into();
+    succeeded(&node(net).apply(&app));
+    wait_for("doctor names the additional pod", SOON, || {
+        let checks = String::from_utf8(net.site("warsaw").raw("/v1/checks").stdout).ok()?;
+        let texts = [
+            "have 4 nvidia.com/gpu, above its limit of 3",
+            "a rolling update",
+        ];
+        texts.iter().all(|one| checks.contains(one)).then_some(())
+    });
 }
 
 #[test]

@@ -158,6 +158,16 @@ impl Requests {
     }
 }
 
+/// Why `wanted` of a device are too many, if the operator's `limit` leaves only `left`.
+pub fn beyond_limit(name: &str, wanted: u64, left: u64, limit: u64) -> Option<String> {
+    (wanted > left).then(|| match wanted > limit {
+        true => format!("the site's operator allows only {limit} {name}, and it needs {wanted}"),
+        false => format!(
+            "the limit that the site's operator has set leaves only {left} {name} of the {wanted} that it needs"
+        ),
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

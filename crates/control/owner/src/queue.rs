@@ -313,7 +313,7 @@ pub(crate) fn due(
         return (Vec::new(), Steady::NEVER);
     };
     waiter.choose_reserving(now);
-    waiter.show(now);
+    waiter.show(&app.needs.others, now);
     let pause = match waiter.rank.is_lost {
         true => SOON_MS,
         false => RENEW_MS,

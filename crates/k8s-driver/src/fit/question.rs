@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
+use krake_workload::requests::beyond_limit;
+
 use super::amounts::{Amounts, PODS};
 use super::cluster::{ClusterState, Footprint, Machine};
 use super::devices::{Devices, PLENTY};
@@ -438,8 +440,8 @@ impl<'a> Question<'a> {
         question
     }
 
-    /// The first device whose limit the workload would exceed, and how many are left.
-    pub(super) fn exceeded_limit(&self) -> Option<(&str, u64)> {
+    /// Why the workload asks for more of a device than the operator's limit leaves.
+    pub(super) fn exceeded_limit(&self) -> Option<String> {
         self.names.iter().enumerate().find_map(|(index, name)| {
             let limit = self.devices.limits.get(name)?;
             let (mut own, mut taken) = (0_u64, 0_u64);
@@ -455,7 +457,7 @@ impl<'a> Question<'a> {
             let running =
                 running.map(|known| self.devices.taken(self.known[*known].footprint, name));
             let left = limit.saturating_sub(running.fold(taken, u64::saturating_add));
-            (own > left).then_some((&**name, left))
+            beyond_limit(name, own, left, *limit)
         })
     }
 

@@ -147,7 +147,10 @@ fn check_machines(
         });
     }
     if let Some(name) = needs.others.iter().find(|name| !room.may_have(name)) {
-        reject(Filter::Capacity, &|| format!("no machine has {name} free"));
+        reject(Filter::Capacity, &|| match room.others.contains_key(name) {
+            true => format!("each {name} that it offers is in use"),
+            false => format!("no machine has {name} free"),
+        });
     }
 }
 

@@ -166,7 +166,7 @@ fn a_site_without_the_machine_that_an_application_needs_is_not_asked() {
         "no machine has capacity for its largest pod: needs 1000m CPU, 900m are free"
     );
     assert_eq!(why("no"), "no machine has nvidia.com/gpu free");
-    assert_eq!(why("se"), "no machine has nvidia.com/gpu free");
+    assert_eq!(why("se"), "each nvidia.com/gpu that it offers is in use");
     // Where it runs, its own pods take the room. A site that does not say is asked.
     problem.current = Some(target("de"));
     assert_eq!(decide(&problem).record.outcome, Outcome::Kept);

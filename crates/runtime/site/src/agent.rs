@@ -302,7 +302,7 @@ impl Agent {
         let (mut findings, mut rights) = (self.holder.findings().await, Vec::new());
         findings.extend(self.context.federation.catalog.tasks.findings(site));
         findings.extend(self.capacity.power_finding());
-        findings.extend(self.capacity.device_findings());
+        findings.extend(self.capacity.device_findings().await);
         findings.extend(self.origins.findings());
         let backends = self.context.backends.iter();
         for backend in backends.filter(|one| one.inventory.lock().is_ok()) {

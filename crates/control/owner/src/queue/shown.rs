@@ -1,5 +1,6 @@
 //! What the status says about an application's tickets.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use krake_model::{DecisionRecord, Steady};
@@ -31,13 +32,13 @@ pub(super) struct Shown {
 }
 
 impl Waiter {
-    /// Brings the sentence up to date.
-    pub(super) fn show(&mut self, now: Steady) {
+    /// Brings the sentence up to date. `others` are the devices that it needs.
+    pub(super) fn show(&mut self, others: &BTreeSet<String>, now: Steady) {
         let is_passing = |state| matches!(state, State::New | State::Called);
         if self.places.iter().any(|place| is_passing(place.state)) {
             return;
         }
-        let Some((kind, text)) = self.sentence() else {
+        let Some((kind, text)) = self.sentence(others) else {
             self.shown = None;
             return;
         };
@@ -48,9 +49,10 @@ impl Waiter {
         }
     }
 
-    fn sentence(&self) -> Option<(Kind, String)> {
+    fn sentence(&self, others: &BTreeSet<String>) -> Option<(Kind, String)> {
         let (cpu, memory) = (self.needs.cpu_millis, self.needs.memory_bytes >> 20);
-        let needs = format!("capacity for {cpu}m CPU and {memory} MiB of memory");
+        let others = String::from_iter(others.iter().map(|name| format!("{name}, ")));
+        let needs = format!("capacity for {others}{cpu}m CPU and {memory} MiB of memory");
         let places = self.places.iter();
         let queued = (places.clone()).filter_map(|place| Some((place.position()?, &place.target)));
         let best = queued.clone().min_by_key(|(at, site)| {
@@ -84,7 +86,7 @@ impl Waiter {
             ),
             Prospect::Never | Prospect::Blocked => (
                 Kind::Blocked,
-                "services use that capacity, or a power limit withholds it".to_owned(),
+                "services use that capacity, or a limit of the site withholds it".to_owned(),
             ),
             Prospect::Later | Prospect::Preempt => {
                 (Kind::Queued, format!("{ahead} ahead of it at {site}"))

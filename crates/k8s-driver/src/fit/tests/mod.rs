@@ -167,7 +167,15 @@ fn a_limit_of_devices_counts_only_the_pods_of_the_federation() {
     assert_eq!(cluster.answer(&[set("new", 2, &with_gpus(1))]), Ok(()));
     assert_eq!(cluster.answer(&[set("old", 3, &with_gpus(1))]), Ok(()));
     let why = cluster.answer(&[set("new", 3, &with_gpus(1))]).unwrap_err();
-    assert!(why.ends_with("leaves only 2 nvidia.com/gpu"), "{why}");
+    assert!(
+        why.ends_with("leaves only 2 nvidia.com/gpu of the 3 that it needs"),
+        "{why}"
+    );
+    let why = cluster.answer(&[set("new", 1, &with_gpus(4))]).unwrap_err();
+    assert!(
+        why.ends_with("allows only 3 nvidia.com/gpu, and it needs 4"),
+        "{why}"
+    );
     let why = cluster
         .answer(&[job("wide", 4, &with_gpus(1))])
         .unwrap_err();

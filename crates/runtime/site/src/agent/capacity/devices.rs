@@ -6,12 +6,16 @@ use std::collections::BTreeMap;
 use krake_agent::queue::amounts_of;
 use krake_driver::Workload;
 use krake_model::{AppUid, Resources};
+use krake_node_catalog::clock::now;
 use krake_workload::pods::all_pods;
-use krake_workload::requests::Amounts;
+use krake_workload::requests::{Amounts, beyond_limit};
 use serde_json::Value;
 
 use super::Capacity;
 use crate::agent::SiteBackend;
+
+/// For so many milliseconds, the additional pods of a rolling update are no finding.
+const SURGE_MS: u64 = 30_000;
 
 /// The devices of as many pods of a workload as `needs` has.
 fn devices_of(workload: &Workload, needs: &Resources) -> Amounts {
@@ -83,26 +87,46 @@ impl Capacity {
         move |gone| {
             limits.iter().find_map(|(name, limit)| {
                 let others = taken.iter().filter(|(uid, _)| !gone.contains(uid));
-                let left = others.filter_map(|(_, one)| one.get(name).copied()).fold(*limit, u64::saturating_sub);
-                let wanted = wanted[name];
-                (wanted > left).then(|| format!("the limit that the site's operator has set leaves only {left} {name} of the {wanted} that it needs"))
+                let left = others
+                    .filter_map(|(_, one)| one.get(name).copied())
+                    .fold(*limit, u64::saturating_sub);
+                beyond_limit(name, wanted[name], left, *limit)
             })
         }
     }
 
     /// The devices of which applications have more than the limit, and what to do.
-    pub(crate) fn device_findings(&self) -> Vec<(String, String)> {
+    pub(crate) async fn device_findings(&self) -> Vec<(String, String)> {
         let (site, mut found) = (&self.context.federation.site, Vec::new());
-        for backend in self.context.backends.iter() {
+        let backends = self.context.backends.iter();
+        for backend in backends.filter(|one| !one.device_limits.is_empty()) {
+            let mut pods = self.power.pod_times(backend).await.unwrap_or_default();
+            pods.retain(|pod| pod.to.is_none() && now().millis_since(pod.from) > SURGE_MS);
             for (name, &limit) in &backend.device_limits {
                 let residents = self.residents(backend).into_iter();
                 let sum = residents
                     .filter_map(|one| one.amounts.get(name).copied())
                     .fold(0, u64::saturating_add);
-                found.extend((sum > limit).then(|| (
-                    format!("applications at {site} have {sum} {name}, above its limit of {limit}"),
-                    format!("they keep running. Raise the limit in `[capacity]`, or move them: `krakectl report --site {site}` names them"),
-                )));
+                let used = pods.iter().flat_map(|pod| &pod.devices);
+                let used = used
+                    .filter(|(one, _)| one == name)
+                    .map(|(_, count)| *count)
+                    .fold(0, u64::saturating_add);
+                let help = match sum > limit {
+                    true => "they keep running. Raise the limit in `[capacity]`, or move them",
+                    false => {
+                        "a rolling update or an autoscaler has added pods. Ask their users to end that, or set a ResourceQuota at the cluster"
+                    }
+                };
+                let most = sum.max(used);
+                found.extend((most > limit).then(|| {
+                    (
+                        format!(
+                            "applications at {site} have {most} {name}, above its limit of {limit}"
+                        ),
+                        format!("{help}: `krakectl report --site {site}` names them"),
+                    )
+                }));
             }
         }
         found

@@ -216,3 +216,29 @@ fn a_database_loses_no_commit_in_moves_with_faults_and_survives_its_site() {
         assert_eq!(checksum(net, &volume), before, "{}", volume.display());
     }
 }
+
+/// For some seconds after the removal, the node still counts the lost site, and so is isolated.
+#[test]
+fn the_last_of_two_sites_starts_from_its_standby_right_after_the_other_is_removed() {
+    let _alone = MACHINE.lock();
+    let net = &Testnet::small(&["--kube=containers", "--sites=2", "--gateways"]);
+    let app = &App {
+        net,
+        namespace: "default",
+        name: "db",
+    };
+    let db = &Postgres::start(net, &application(), 1);
+    let load = &Load::start(db);
+    app.change(&json!({"standby": {"every": "3s", "maxLoss": "10m"}}));
+    is_refreshed(app, load, "dresden");
+    net.run(&["chaos", "kill", FIRST]);
+    wait_for("the node is isolated", SOON, || {
+        let status = node(net).raw("/v1/status").stdout;
+        (serde_json::from_slice::<serde_json::Value>(&status).ok()?["isolated"] == true)
+            .then_some(())
+    });
+    succeeded(&ctl(net, &format!("delete site {FIRST} --force --yes")));
+    succeeded(&ctl(net, "move db --use-standby --yes --wait"));
+    load.commits_again();
+    db.assert_sound();
+}

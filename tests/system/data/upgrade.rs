@@ -86,6 +86,20 @@ fn running(net: &Testnet) -> BTreeSet<String> {
     all.map(identity).collect()
 }
 
+fn ask_all_gateways(net: &Testnet) -> Result<(), String> {
+    net.sites().iter().try_for_each(|site| {
+        let url = format!("http://{}/", site.gateway.unwrap().http);
+        let mut curl = std::process::Command::new(curl());
+        let answer = run_within(
+            curl.args(["-sS", "-H", "Host: web.default.localhost", &url]),
+            SOON,
+        );
+        (answer.stdout == b"up\n")
+            .then_some(())
+            .ok_or(format!("{}: {answer:?}", site.name))
+    })
+}
+
 fn install(from: &Path, directory: &Path, name: &str) {
     std::fs::copy(from, directory.join("next")).unwrap();
     std::fs::rename(directory.join("next"), directory.join(name)).unwrap();
@@ -130,19 +144,7 @@ fn no_pod_restarts_no_job_runs_twice_and_no_request_fails() {
             }
         }
     };
-    let ask = || {
-        net.sites().iter().try_for_each(|site| {
-            let url = format!("http://{}/", site.gateway.unwrap().http);
-            let mut curl = std::process::Command::new(curl());
-            let answer = run_within(
-                curl.args(["-sS", "-H", "Host: web.default.localhost", &url]),
-                SOON,
-            );
-            (answer.stdout == b"up\n")
-                .then_some(())
-                .ok_or(format!("{}: {answer:?}", site.name))
-        })
-    };
+    let ask = || ask_all_gateways(net);
     let ticks_again = || {
         let ticks = || {
             note_runs();

@@ -389,7 +389,7 @@ async fn a_report_has_only_the_namespaces_that_its_user_may_list() {
     let node = Node::with_users().await;
     let from = krake_node_catalog::clock::now().as_millis() - 600_000;
     let day = json!({"place": "oslo", "start": from - from % 86_400_000, "hour": 3_600_000,
-        "watts": {}, "spans": [[from, from + 1000]], "metrics": {}});
+        "watts": {}, "spans": [[from, from + 300_000]], "metrics": {}});
     let run = |namespace: &str, number| {
         let run = json!({"uid": uuid::Uuid::from_u128(number), "place": "oslo", "first": "oslo",
             "app": {"namespace": namespace, "name": "shop"}, "from": from, "size": {}});

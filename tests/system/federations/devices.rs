@@ -5,8 +5,6 @@ use std::time::Duration;
 
 use krake_tests::apps::{app, ctl, deploy, node, runs_at, says, until};
 use krake_tests::custom::definition;
-use krake_tests::helm::Helm;
-use krake_tests::sealed::{User, holders};
 use krake_tests::{Testnet, succeeded, wait_for};
 use serde_json::{Value, json};
 
@@ -195,64 +193,6 @@ fn the_jobs_that_follow_a_rollout_take_turns_within_the_limit() {
         });
     }
     runs_at(net, "objects", "warsaw");
-}
-
-#[test]
-fn a_sealed_chart_with_a_volume_keeps_to_the_limits_through_upgrades_and_restarts() {
-    let net = &Testnet::small(&[
-        "--sites=5",
-        "--no-gateways",
-        "--set=capacity.nvidia.com/gpu=3",
-        "--set=capacity.cpu='2'",
-    ]);
-    let mut other = stays("other", 1);
-    other["spec"]["source"]["manifests"][0]["spec"]["template"]["spec"]["containers"][0]["resources"]
-        ["requests"] = json!({"cpu": "1"});
-    deploy(net, &other, "warsaw");
-    let user = User::at(node(net));
-    succeeded(&user.ctl(&format!("seal lab --to {}", holders(net, &["warsaw"]))));
-    let helm = |flags: &str| {
-        let line = format!("upgrade --install lab tests/system/federations/trainer {flags}");
-        succeeded(&Helm::Four.run_with(&user.kubeconfig("lab"), &line));
-    };
-    let says = |text: &str| {
-        node(net).watch(
-            &["applications", "objects", "-n", "lab"],
-            text,
-            SOON,
-            |app| app["status"].to_string().contains(text).then_some(()),
-        );
-    };
-    let server = || {
-        let set = (net.site("warsaw")).cluster_get(&["statefulsets", "server", "-n", "lab"]);
-        set.unwrap()["spec"]["template"].take()
-    };
-    helm("--wait");
-    let installed = server();
-    for (witness, more, lack) in [
-        ("a", "gpus=3", "only 2 nvidia.com/gpu"),
-        ("b", "gpus=1,cpu=1500m", "leaves the new one only"),
-    ] {
-        helm(&format!("--set {more}"));
-        says(lack);
-        says("ask its operator to raise `[capacity]`");
-        net.run(&["chaos", "kill", "warsaw", "--node-only"]);
-        net.run(&["chaos", "restart", "warsaw"]);
-        deploy(net, &stays(witness, 0), "warsaw");
-        says(lack);
-        assert_eq!(server(), installed, "{more}");
-    }
-
-    helm("--set image=cuda:2,jobs=3");
-    says("a device that the site's operator has limited");
-    for name in ["train-0", "train-1", "train-2"] {
-        wait_for("the Job succeeds", SOON, || {
-            assert!(running(net) <= 3);
-            let job = node(net).get(&["jobs", name, "-n", "lab"])?;
-            (job["status"]["succeeded"] == 1).then_some(())
-        });
-    }
-    assert_eq!(server()["spec"]["containers"][0]["image"], "cuda:2");
 }
 
 #[test]

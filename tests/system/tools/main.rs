@@ -6,6 +6,7 @@ mod custom;
 mod embedded;
 mod full_names;
 mod kube_api;
+mod limits;
 mod manual;
 mod metrics;
 mod node;

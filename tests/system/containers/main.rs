@@ -3,6 +3,7 @@
 mod adoption;
 mod calls;
 mod cron;
+mod devices;
 mod guards;
 mod helm;
 mod ingress;

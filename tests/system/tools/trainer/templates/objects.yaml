@@ -11,6 +11,7 @@ spec:
       containers:
         - name: c
           image: {{ .Values.image }}
+          command: [sh, -c, "trap exit TERM; echo started >>/data/log; sleep inf & wait"]
           resources: {requests: {cpu: {{ .Values.cpu }}}, limits: {nvidia.com/gpu: {{ .Values.gpus }}}}
           volumeMounts: [{name: data, mountPath: /data}]
   volumeClaimTemplates:
@@ -27,5 +28,9 @@ spec:
     spec:
       restartPolicy: Never
       tolerations: [{key: nvidia.com/gpu, operator: Exists}]
-      containers: [{name: c, image: cuda, resources: {limits: {nvidia.com/gpu: 1}}}]
+      containers:
+        - name: c
+          image: {{ $.Values.image }}
+          command: [sleep, "3"]
+          resources: {limits: {nvidia.com/gpu: 1}}
 {{- end }}

@@ -380,7 +380,7 @@ fn without_shells(config: &Config) -> BTreeSet<String> {
 }
 
 /// Starts the loops of all parts but the agent and the owner.
-fn start_upkeep(parts: &ApiParts, config: &Config) {
+fn start_upkeep(parts: &ApiParts, config: &Config, data: &Arc<DataDir>) {
     let (federation, catalog) = (&parts.federation, &parts.federation.catalog);
     let tasks = &catalog.tasks;
     tasks.spawn("departure", departure::let_go(federation.clone()));
@@ -394,7 +394,7 @@ fn start_upkeep(parts: &ApiParts, config: &Config) {
     built_in::start(federation);
     composer::start(federation, &parts.store, defaults(config));
     traffic::start(federation, &parts.owner);
-    savings::start(tasks, federation, &parts.agent, defaults(config), config);
+    savings::start(federation, &parts.agent, defaults(config), config, data);
 }
 
 #[allow(clippy::too_many_arguments, reason = "the parts of a node, once")]
@@ -484,7 +484,7 @@ async fn compose(
     let steering = Arc::clone(&reporter).steer(config.watts.clone(), Arc::clone(data));
     agent.start();
     owner.start(reflect::start(federation.catalog.clone(), owner_reports));
-    start_upkeep(&parts, config);
+    start_upkeep(&parts, config, data);
     // Before the first report, which waits for their answers.
     let sources = Arc::new(Sources::start(Arc::clone(&reporter), config));
     tasks.spawn("power", steering);

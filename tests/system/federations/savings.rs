@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use krake_tests::apps::{app, ctl, deploy, runs_at};
 use krake_tests::{Testnet, refused, succeeded, wait_for};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 const SOON: Duration = Duration::from_secs(60);
 /// The values do not change, so that the expected figures do not depend on the machine's speed.
@@ -107,6 +107,41 @@ fn the_report_agrees_with_the_played_day_and_survives_the_loss_of_a_site() {
         &net.site("paris").raw("/v1/report?since=soon"),
         &["such as 7d"],
     );
+}
+
+#[test]
+fn a_crash_loses_no_time_of_a_pod_that_the_cluster_has_deleted() {
+    let net = &Testnet::small(&["--sites=3", "--no-gateways", "--set=testnet.hour=2s"]);
+    let mut batch = app("batch", "2", "carbon");
+    batch["spec"]["placement"]["require"] = json!(["site = stockholm"]);
+    deploy(net, &batch, "stockholm");
+    until_an_hour_has(net, &[("/coreHours", 2.0)]);
+    let hours = || Some(report(net, "paris", "")?["series"].as_array()?.clone());
+
+    // The catalog gets none of the next hours before the crash.
+    net.run(&["chaos", "partition", "stockholm:dresden,paris"]);
+    let cut = wait_for("the report has hours without data", SOON, || {
+        let hours = hours()?;
+        let first = hours.iter().rposition(|hour| hour["coreHours"] == 2.0)? + 2;
+        (hours.len() >= first + 4).then_some(first..first + 2)
+    });
+    net.run(&["chaos", "kill", "stockholm", "--node-only"]);
+    let cluster = net.site("stockholm");
+    let pods = cluster
+        .cluster_get(&["pods", "-n", "krake-default"])
+        .unwrap();
+    let name = pods["items"][0]["metadata"]["name"].as_str().unwrap();
+    cluster.delete_in_cluster(&format!("/api/v1/namespaces/krake-default/pods/{name}"));
+    net.run(&["chaos", "restart", "stockholm"]);
+    net.run(&["chaos", "heal"]);
+
+    let hours = wait_for("the site has filled in its hours", SOON, || {
+        hours().filter(|hours| hours[cut.end..].iter().any(|hour| hour["coreHours"] == 2.0))
+    });
+    // The mean of the interval has the moment between the two pods.
+    for hour in &hours[cut] {
+        assert!(hour["coreHours"].as_f64() > Some(1.8), "{hour}");
+    }
 }
 
 #[test]

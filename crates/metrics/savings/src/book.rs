@@ -170,8 +170,6 @@ pub struct Book {
     open: BTreeMap<AppUid, Open>,
     changes: Changes,
     has_day_changed: bool,
-    /// Whether a new process could not account the unsaved time again.
-    is_urgent: bool,
 }
 
 impl Book {
@@ -207,7 +205,6 @@ impl Book {
             open: BTreeMap::new(),
             changes: Changes::default(),
             has_day_changed: false,
-            is_urgent: sampled.is_none(),
         };
         for run in open {
             let (uid, to) = (run.uid, Some(run.from));
@@ -268,7 +265,6 @@ impl Book {
         self.open.retain(|uid, open| {
             if open.run.to.is_none() && !all.contains_key(uid) {
                 (open.run.to, open.is_saved) = (Some(open.until), false);
-                self.is_urgent = true;
             }
             // Pods may come and go all the time. That makes one run an hour at most.
             let is_old = now - open.run.from >= hour.millis();
@@ -298,7 +294,6 @@ impl Book {
             if pod.to.is_some() && to <= from {
                 continue;
             }
-            self.is_urgent |= pod.to.is_some();
             let used = all.entry(pod.account).or_insert(Used {
                 pod,
                 sum: Size::default(),
@@ -412,16 +407,9 @@ impl Book {
         }
     }
 
-    /// Whether the changes must be stored before their time. After a restart, accounting goes on
-    /// from the last stored day, with the pods that the backend still has. So a first day cannot
-    /// wait, nor can a pod that has ended.
-    pub const fn is_urgent(&self) -> bool {
-        self.is_urgent && self.has_day_changed
-    }
-
-    /// The records that have changed since the last call.
+    /// The records that have changed since the last call. A new process continues from those that
+    /// were stored, with the pods that the backend still has.
     pub fn take_changes(&mut self) -> Changes {
-        self.is_urgent &= !self.has_day_changed;
         self.save_day();
         for open in self.open.values_mut().filter(|open| !open.is_saved) {
             self.changes.runs.push(open.run.clone());

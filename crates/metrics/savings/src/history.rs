@@ -129,7 +129,7 @@ impl History {
         }
         let horizons = places.values().map(Place::horizon);
         let written = horizons.filter(|horizon| *horizon != i64::MAX).max();
-        // Some places write between the times at which all do.
+        // A place that has restarted, or was cut off, ends between the times at which all write.
         let written = written.map(|time| time - time.rem_euclid(hour.saved_every()));
         let until = period
             .until

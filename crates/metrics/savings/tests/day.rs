@@ -158,17 +158,15 @@ fn play(script: &Script) -> Stored {
                 };
                 (AppKey::new("default", "shop"), resident)
             });
-            if second % 300 == 0 || book.is_urgent() {
-                let changes = book.take_changes();
-                let days = changes.days.into_iter();
-                stored
-                    .days
-                    .extend(days.map(|day| ((site.to_owned(), day.start), day)));
-                let runs = changes.runs.into_iter();
-                stored
-                    .runs
-                    .extend(runs.map(|run| ((site.to_owned(), run.from), run)));
-            }
+            let changes = book.take_changes();
+            let days = changes.days.into_iter();
+            stored
+                .days
+                .extend(days.map(|day| ((site.to_owned(), day.start), day)));
+            let runs = changes.runs.into_iter();
+            stored
+                .runs
+                .extend(runs.map(|run| ((site.to_owned(), run.from), run)));
         }
     }
     stored
@@ -297,7 +295,7 @@ fn a_short_outage_of_a_node_is_accounted_afterwards_and_stays_a_failure() {
 #[test]
 fn crashes_lose_neither_the_first_minutes_of_a_site_nor_a_pod_that_has_gone() {
     let cores = |site: &str, second| {
-        let is_here = (0..140).contains(&second) || (620..800).contains(&second);
+        let is_here = (0..140).contains(&second) || (620..826).contains(&second);
         (site == "DE" && is_here).then_some(2.0)
     };
     let is_down = |site: &str, second| site == "DE" && [60, 180, 840].contains(&second);

@@ -11,6 +11,7 @@
 //! - `left`: when the node left its federation.
 //! - `last-backup`: when `krake-node backup` last saved the catalog of the running node.
 //! - `power-limit`: the last value of the site's power limit, in watts.
+//! - `accounts`: the site's records for the report that the catalog may lack.
 //!
 //! The catalog, the site's ledger and `seals/` are beside them.
 
@@ -30,7 +31,8 @@ use thiserror::Error;
 use zeroize::Zeroizing;
 
 /// The files of a membership. They are useless after the node has left.
-const MEMBERS_FILES: [&str; 3] = ["membership", "node.key", "catalog"];
+const MEMBERS_FILES: [&str; 4] = ["membership", "node.key", "catalog", ACCOUNTS];
+const ACCOUNTS: &str = "accounts";
 const LAST_BACKUP: &str = "last-backup";
 const POWER_LIMIT: &str = "power-limit";
 const MEMBERSHIP_VERSION: u8 = 1;
@@ -355,6 +357,22 @@ impl DataDir {
         limit: Option<(f64, Vec<(Timestamp, f64)>)>,
     ) -> Result<(), DataDirError> {
         self.write(POWER_LIMIT, serde_json::json!(limit).to_string().as_bytes())
+    }
+
+    /// The accounts that were noted last.
+    ///
+    /// # Errors
+    /// When the file is damaged or cannot be read.
+    pub fn accounts(&self) -> Result<Option<Vec<u8>>, DataDirError> {
+        self.read_checked(ACCOUNTS)
+    }
+
+    /// Notes the site's accounts that the catalog lacks, so that a restart does not lose them.
+    ///
+    /// # Errors
+    /// When the file cannot be written.
+    pub fn note_accounts(&self, accounts: &[u8]) -> Result<(), DataDirError> {
+        self.write_checked(ACCOUNTS, accounts)
     }
 
     /// Notes that the node left its federation, and moves its key, its membership and its catalog

@@ -6,8 +6,10 @@ mod residents;
 mod retention;
 mod stored;
 
+use std::sync::Arc;
+
 use krake_config::Config;
-use krake_node_catalog::tasks::Tasks;
+use krake_node_federation::datadir::DataDir;
 use krake_node_federation::federation::Federation;
 use krake_savings::Hour;
 use krake_spec::Defaults;
@@ -19,12 +21,13 @@ pub use self::stored::{days, runs, watts_of};
 
 /// Starts the tasks, which run until the program ends.
 pub fn start(
-    tasks: &Tasks,
     federation: &Federation,
     agent: &Agent,
     defaults: Defaults,
     config: &Config,
+    data: &Arc<DataDir>,
 ) {
+    let tasks = &federation.catalog.tasks;
     let hour = config.testnet.hour.map(Hour::of).unwrap_or_default();
     let accountant = Accountant {
         federation: federation.clone(),
@@ -32,6 +35,7 @@ pub fn start(
         defaults,
         watts: config.watts.clone(),
         hour,
+        data: Arc::clone(data),
     };
     tasks.spawn("savings::accountant", accountant.run());
     tasks.spawn(

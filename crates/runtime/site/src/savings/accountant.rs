@@ -9,12 +9,14 @@ use krake_model::Timestamp;
 use krake_model::decision::Target;
 use krake_model::metric::POWER_USED;
 use krake_node_catalog::clock::now;
-use krake_node_catalog::records;
+use krake_node_catalog::records::{self, SAVINGS_DAYS, SAVINGS_RUNS};
+use krake_node_federation::datadir::DataDir;
 use krake_node_federation::federation::Federation;
 use krake_owner::world::World as _;
-use krake_savings::{Book, Hour, Pod, Size, Watts};
+use krake_savings::{Book, Day, Hour, Pod, Run, Size, Watts, site_of};
 use krake_spec::Defaults;
 use tokio::time::MissedTickBehavior;
+use tracing::warn;
 
 use super::outbox::Outbox;
 use super::residents::{Payer, Surroundings, hash, stamp_of};
@@ -37,6 +39,8 @@ pub struct Accountant {
     pub watts: Watts,
     /// The length of an hour.
     pub hour: Hour,
+    /// The data directory.
+    pub data: Arc<DataDir>,
 }
 
 struct Account {
@@ -61,34 +65,55 @@ impl Accountant {
         while catalog.catch_up(&groups).await.is_err() {
             tokio::time::sleep(RETRY).await;
         }
+        let mut days = days(catalog);
+        days.retain(|day| site_of(&day.place) == &**site);
+        let accounted = days
+            .iter()
+            .filter_map(|day| day.spans.last())
+            .map(|(_, to)| *to);
+        if outbox
+            .recover(&self.data, accounted.max().unwrap_or(0))
+            .is_err()
+        {
+            warn!(
+                "the file `accounts` in the data directory cannot be read, so `krakectl report` may lack pods that had ended before this start: check the disk"
+            );
+        }
+        days.extend(outbox.list(SAVINGS_DAYS));
         let backends = self.agent.backends().iter();
-        let mut accounts: Vec<Account> = backends.map(|backend| self.open(backend)).collect();
+        let mut accounts = Vec::from_iter(backends.map(|one| self.open(one, &days, outbox)));
         let mut watts = (watts_of(catalog, site) != self.watts).then_some(&self.watts);
         let pause = Duration::from_millis(self.hour.sampled_every().unsigned_abs());
         let mut ticks = tokio::time::interval(pause);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // All sites write at the same times, so that a report ends at the same time for all.
         let round = |time: i64| time / self.hour.saved_every();
-        let mut saved = round(now().as_millis());
+        let (mut saved, mut has_failed) = (round(now().as_millis()), false);
         loop {
             ticks.tick().await;
             let now = now().as_millis();
             self.sample(&mut accounts, now).await;
             if let Some(watts) = watts.take() {
-                outbox.send([(
+                outbox.add([(
                     group_of(catalog, site),
                     records::savings_watts(site).into(),
                     records::write(watts),
                 )]);
+                outbox.send();
             }
-            let is_time = std::mem::replace(&mut saved, round(now)) != round(now);
-            if is_time || accounts.iter().any(|one| one.book.is_urgent()) {
-                self.save(&mut accounts, outbox);
+            self.save(&mut accounts, outbox);
+            let failure = outbox.note(&self.data, now).await.err();
+            if let Some(error) = failure.as_ref().filter(|_| !has_failed) {
+                warn!(%error, "the site's accounts were not saved, so a restart may lose some minutes of `krakectl report`: check the disk");
+            }
+            has_failed = failure.is_some();
+            if std::mem::replace(&mut saved, round(now)) != round(now) {
+                outbox.send();
             }
         }
     }
 
-    fn open(&self, backend: &Arc<SiteBackend>) -> Account {
+    fn open(&self, backend: &Arc<SiteBackend>, days: &[Day], outbox: &Outbox) -> Account {
         let catalog = &self.federation.catalog;
         let target = Target {
             node: self.federation.own,
@@ -96,10 +121,15 @@ impl Accountant {
             backend: backend.name.clone(),
         };
         let place = target.to_string();
-        let last = days(catalog).into_iter().filter(|day| day.place == place);
-        let last = last.max_by_key(|day| day.spans.last().copied());
-        let mut open = runs(catalog, |_, _, at| at == place);
-        open.retain(|run| run.to.is_none());
+        let last = days.iter().filter(|day| day.place == place);
+        let last = last.max_by_key(|day| day.spans.last().copied()).cloned();
+        let mut open = BTreeMap::<String, Run>::new();
+        let stored = runs(catalog, |_, _, at| at == place).into_iter();
+        for run in stored.chain(outbox.list(SAVINGS_RUNS)) {
+            open.insert(run_key(&run), run);
+        }
+        open.retain(|_, run| run.place == place && run.to.is_none());
+        let open = open.into_values().collect();
         Account {
             backend: Arc::clone(backend),
             book: Book::new(&place, self.hour, self.watts.clone(), last, open),
@@ -195,7 +225,7 @@ impl Accountant {
                     records::write(run),
                 )
             });
-            outbox.send(days.chain(runs));
+            outbox.add(days.chain(runs));
         }
     }
 }

@@ -111,19 +111,23 @@ impl Open {
         }
     }
 
+    /// Whether the pods have had the run's size since the last sample, and still have it.
+    fn is_steady(&self, used: &Used<'_>) -> bool {
+        let (size, millis) = (&self.run.size, used.span.1 - self.until);
+        self.run.to.is_none()
+            && used.present.as_ref().is_some_and(|now| now.is_near(size))
+            && (millis <= 0 || used.sum.times(1.0 / millis as f64).is_near(size))
+    }
+
+    /// Whether the run began before the hour of `time`. Its size is a mean over all its time, so
+    /// it must end when that changes: an hour that is over may have been billed.
+    fn is_old(&self, hour: Hour, time: i64) -> bool {
+        self.run.from < time - time.rem_euclid(hour.millis())
+    }
+
     fn add(&mut self, used: &Used<'_>) {
-        let (run, before) = (&mut self.run, self.until);
+        let (is_steady, run, before) = (self.is_steady(used), &mut self.run, self.until);
         self.until = before.max(used.span.1);
-        let is_steady = run.to.is_none()
-            && used
-                .present
-                .as_ref()
-                .is_some_and(|present| present.is_near(&run.size))
-            && (self.until == before
-                || used
-                    .sum
-                    .times(1.0 / (self.until - before) as f64)
-                    .is_near(&run.size));
         self.present = used.present.clone().unwrap_or_default();
         if !is_steady {
             let mut sum = used.sum.clone();
@@ -267,7 +271,7 @@ impl Book {
                 (open.run.to, open.is_saved) = (Some(open.until), false);
             }
             // Pods may come and go all the time. That makes one run an hour at most.
-            let is_old = now - open.run.from >= hour.millis();
+            let is_old = open.is_old(hour, now);
             let is_over = open
                 .run
                 .to
@@ -320,6 +324,10 @@ impl Book {
             let is_same = stamp.is_none() || stamp == open.stamp;
             // An application without pods may have been at another site meanwhile.
             if is_same || open.run.to.is_none() {
+                let goes_on = open.run.to.is_none() && used.present.is_some();
+                if goes_on && open.is_old(self.day.hour, open.until) && !open.is_steady(used) {
+                    runs.push(open.renew());
+                }
                 open.add(used);
                 if !is_same && open.run.to.is_none() {
                     let (_, resident) = describe(used.pod);

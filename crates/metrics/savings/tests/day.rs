@@ -263,6 +263,25 @@ fn an_application_that_stays_saves_nothing_against_its_first_site_and_may_lose_a
 }
 
 #[test]
+fn use_counts_in_its_own_hour() {
+    let cores = |site: &str, second| {
+        (site == "DE").then_some(match second {
+            ..17_900 => 1.0,
+            17_900..18_500 => 2.0,
+            18_500..36_010 => 20.0,
+            _ => 900.0,
+        })
+    };
+    let report = play(&Script { cores, ..STEADY }).report(By::App);
+    for (hour, point) in (0..).zip(&report.series) {
+        let seconds = hour * 3600..(hour + 1) * 3600;
+        let used = seconds.filter_map(|at| cores("DE", at)).sum::<f64>() / 3600.0;
+        let reported = point.figures.core_hours;
+        assert!((reported / used - 1.0).abs() < 1e-3, "{hour}: {reported}");
+    }
+}
+
+#[test]
 fn hours_in_which_a_node_was_down_have_no_data() {
     let is_down = |site: &str, second| site == "DE" && (3601..3 * 3600).contains(&second);
     let report = play(&Script { is_down, ..STEADY }).report(By::App);

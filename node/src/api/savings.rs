@@ -1,9 +1,11 @@
 //! `/v1/report`: the energy, carbon and cost of applications, and the hourly values of sites.
 //!
-//! The node answers from its own replica, so it also answers while it is cut off.
+//! The node answers from its own replica, so it also answers while it is cut off, unless it has
+//! restarted meanwhile.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::extract::{RawQuery, State};
 use axum::response::{IntoResponse, Response};
@@ -31,6 +33,8 @@ use super::json::{Path, ProblemJson};
 pub(super) const PATH: &str = "/v1/report";
 pub(super) const OF_SITE: &str = "/v1/report/sites/{site}";
 
+/// How long a node that has just started waits for the leaders of the shards.
+const CATCH_UP: Duration = Duration::from_secs(3);
 /// Each computation holds the whole history in memory. Other requests wait in their slots.
 static COMPUTING: Semaphore = Semaphore::const_new(2);
 
@@ -118,6 +122,12 @@ async fn compute<T: Send + 'static>(
 ) -> Result<T, ApiError> {
     let period = within_played_day(shared, period);
     let federation = shared.parts.federation.clone();
+    // Without the write that has ended an interval, the interval would count until now.
+    if federation.catalog.catch_up_once(CATCH_UP).await.is_err() {
+        return Err(ApiError::unavailable(
+            "this node has not caught up with the catalog since its start, so its report could be wrong: ask another node, or run `krakectl doctor`",
+        ));
+    }
     let turn = COMPUTING.acquire().await;
     let computed = tokio::task::spawn_blocking(move || {
         let _turn = turn;

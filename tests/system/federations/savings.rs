@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use krake_tests::apps::{app, ctl, deploy, runs_at};
+use krake_tests::sealed::User;
 use krake_tests::{Testnet, refused, succeeded, wait_for};
 use serde_json::{Value, json};
 
@@ -133,15 +134,20 @@ fn a_crash_loses_no_time_of_a_pod_that_the_cluster_has_deleted() {
     let name = pods["items"][0]["metadata"]["name"].as_str().unwrap();
     cluster.delete_in_cluster(&format!("/api/v1/namespaces/krake-default/pods/{name}"));
     net.run(&["chaos", "restart", "stockholm"]);
+    refused(
+        &User::at(cluster).ctl("report"),
+        &["since its start", "ask another node"],
+    );
     net.run(&["chaos", "heal"]);
 
     let hours = wait_for("the site has filled in its hours", SOON, || {
         hours().filter(|hours| hours[cut.end..].iter().any(|hour| hour["coreHours"] == 2.0))
     });
-    // The mean of the interval has the moment between the two pods.
     for hour in &hours[cut] {
-        assert!(hour["coreHours"].as_f64() > Some(1.8), "{hour}");
+        assert_eq!(hour["coreHours"], 2.0, "{hour}");
     }
+    let table = succeeded(&ctl(net, "report"));
+    assert!(table.contains("during a failure of stockholm"), "{table}");
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! `report`: the energy, carbon and cost of applications, and what placement has saved.
 
+use std::collections::BTreeSet;
+
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
@@ -231,9 +233,14 @@ fn notes(report: &Report) -> String {
         let sites = report.too_small.join(", ");
         format!("The best single site ({sites}) could not have held everything.\n")
     });
+    let failures = (!report.failures.is_empty()).then(|| {
+        let sites = BTreeSet::from_iter(report.failures.iter().map(|one| one.site.as_str()));
+        let sites = Vec::from_iter(sites).join(", ");
+        format!("Pods that were deleted during a failure of {sites} lack their time in it.\n")
+    });
     let method =
         "Estimated from the requests of scheduled pods, not measured. A negative saving is a loss.";
-    gaps.chain(too_small).collect::<String>() + method
+    gaps.chain(failures).chain(too_small).collect::<String>() + method
 }
 
 /// A report as `krakectl report` prints it.

@@ -5,6 +5,7 @@ mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use krake_consensus::{
@@ -38,6 +39,7 @@ pub struct Catalog {
     /// The loops that follow it.
     pub tasks: Tasks,
     lanes: Arc<gathering::Lanes>,
+    has_caught_up: Arc<AtomicBool>,
 }
 
 /// Passes calls on to the methods of [`Host`] with the same names.
@@ -124,6 +126,16 @@ impl Catalog {
         self.host.read_barrier(groups, time).await
     }
 
+    /// Catches up with all shards, unless that has been done since the node's start. Until then,
+    /// each may lack its last write, however old: the log has a commit only with the next write.
+    pub async fn catch_up_once(&self, time: Duration) -> Result<(), ReadError> {
+        if !self.has_caught_up.load(Ordering::Acquire) {
+            self.catch_up_within(&self.shard_groups(), time).await?;
+            self.has_caught_up.store(true, Ordering::Release);
+        }
+        Ok(())
+    }
+
     /// Commits operations together. They may use the reserve of a full group.
     pub async fn propose(&self, group: GroupId, operations: Vec<Operation>) -> Proposed {
         self.propose_within(group, operations, PATIENCE).await
@@ -163,6 +175,7 @@ impl Catalog {
             shards,
             tasks: Tasks::default(),
             lanes: Arc::default(),
+            has_caught_up: Arc::default(),
         }
     }
 

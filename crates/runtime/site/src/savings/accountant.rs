@@ -8,6 +8,7 @@ use krake_driver::PodTime;
 use krake_model::Timestamp;
 use krake_model::decision::Target;
 use krake_model::metric::POWER_USED;
+use krake_node_catalog::catalog::PATIENCE;
 use krake_node_catalog::clock::now;
 use krake_node_catalog::records::{self, SAVINGS_DAYS, SAVINGS_RUNS};
 use krake_node_federation::datadir::DataDir;
@@ -61,8 +62,7 @@ impl Accountant {
     async fn account(&self, outbox: &Outbox) {
         let (catalog, site) = (&self.federation.catalog, &self.federation.site);
         // The books continue from the stored records, so these must be the newest.
-        let groups = catalog.shard_groups();
-        while catalog.catch_up(&groups).await.is_err() {
+        while catalog.catch_up_once(PATIENCE).await.is_err() {
             tokio::time::sleep(RETRY).await;
         }
         let mut days = days(catalog);

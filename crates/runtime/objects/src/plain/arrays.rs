@@ -211,9 +211,7 @@ impl Arrays<'_> {
         wanted: u64,
     ) -> anyhow::Result<bool> {
         let grows = |(_, job): &(Stored, Value)| {
-            array::is_array(job)
-                && job["status"]["active"].as_u64() > Some(0)
-                && array::gains(job, now.width, wanted)
+            array::is_array(job) && is_under_way(job) && array::gains(job, now.width, wanted)
         };
         let Some((stored, job)) = self.stored(name)?.filter(grows) else {
             return Ok(false);
@@ -341,4 +339,36 @@ fn replace((key, entry): &Stored, object: &Value) -> Operation {
         records::write(object),
         Expect::Revision(entry.modified),
     )
+}
+
+/// Whether a Job has pods, or is between two of them.
+fn is_under_way(job: &Value) -> bool {
+    let has = |field: &str| job["status"][field].as_u64() > Some(0);
+    let is_suspended = job["spec"]["suspend"] == true || job.view().holds("Suspended");
+    has("active") || (!is_suspended && (has("succeeded") || has("failed")))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::is_under_way;
+
+    #[test]
+    fn a_job_is_under_way_also_between_two_pods() {
+        let suspended = json!([{"type": "Suspended", "status": "True"}]);
+        for (status, expected) in [
+            (json!({}), false),
+            (json!({"active": 1}), true),
+            (json!({"succeeded": 2}), true),
+            (json!({"failed": 1}), true),
+            (json!({"succeeded": 2, "conditions": suspended}), false),
+        ] {
+            assert_eq!(
+                is_under_way(&json!({"status": status})),
+                expected,
+                "{status}"
+            );
+        }
+    }
 }

@@ -331,3 +331,25 @@ fn a_whole_array_is_split_when_its_parallelism_outgrows_its_site() {
     assert!(done.iter().map(|run| run.index).all_unique(), "{done:?}");
     assert!(status(net)["failed"].is_null());
 }
+
+#[test]
+fn an_array_is_split_also_if_it_grows_before_its_first_pod() {
+    let net = &small_sites();
+    let runs = Runs::record(net);
+    for first in [0, 1] {
+        let (mut array, before) = (of(30, first, LONG), runs.all().len());
+        succeeded(&node(net).apply(&array));
+        // Without pods it surely has a site before it grows. With one, it grows on its way there.
+        if first == 0 {
+            until_condition(net, "Suspended");
+        }
+        array["spec"]["parallelism"] = 6.into();
+        succeeded(&node(net).apply(&array));
+        until("six pods run", || status(net)["ready"] == 6);
+        let sites = runs.until(before + 6, SOON, |_| true).split_off(before);
+        assert_eq!(sites.iter().map(|run| &run.site).unique().count(), 3);
+        assert!(status(net)["failed"].is_null());
+        node(net).delete(&["jobs", "array"]);
+        until_sites_are_empty(net);
+    }
+}

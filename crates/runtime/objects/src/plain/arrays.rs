@@ -140,9 +140,7 @@ impl Arrays<'_> {
     ) -> anyhow::Result<()> {
         let is_turned_down = |name: &&str| {
             let child = children[name];
-            child.is_turned_down
-                && !child.is_barred
-                && jobs::is_unassigned(&self.federation.catalog, &app_of_job(self.namespace, name))
+            child.is_turned_down && !child.is_barred && self.is_unassigned(name)
         };
         let is_whole = |name: &&str| matches!(jobs[name].role, Role::Whole | Role::Stopping);
         let waiting = plan.kept.iter().copied().filter(is_whole).filter(|name| {
@@ -173,7 +171,8 @@ impl Arrays<'_> {
     /// Splits an array that has no pods, unless it is new and the best site has the capacity for all of them.
     /// `child` is its Application. Returns whether the array has changed.
     async fn split(&self, name: &str, child: Option<&Child>) -> anyhow::Result<bool> {
-        let (has_to_wait, has_site) = (child.is_some(), child.is_some_and(|it| it.is_placed));
+        let has_to_wait = child.is_some();
+        let has_site = child.is_some_and(|it| it.is_placed || !self.is_unassigned(name));
         let is_at_rest = |(_, job): &(Stored, Value)| {
             let stops = job["spec"]["suspend"] == true || array::is_stopping(job);
             Placed::of(job) == Some(Placed::Alone)
@@ -202,8 +201,9 @@ impl Arrays<'_> {
         Ok(true)
     }
 
-    /// Stops a whole array for a split if its site lacks the capacity for its further pods. Its
-    /// Application is `now`, and would get `wanted` pods. Returns whether it stops.
+    /// Stops a whole array for a split if its site lacks the capacity for its further pods. Until it
+    /// has a site, the best one counts. Its Application is `now`, and would get `wanted` pods.
+    /// Returns whether it stops.
     pub(super) async fn outgrow(
         &self,
         name: &str,
@@ -211,18 +211,22 @@ impl Arrays<'_> {
         wanted: u64,
     ) -> anyhow::Result<bool> {
         let grows = |(_, job): &(Stored, Value)| {
-            array::is_array(job) && is_under_way(job) && array::gains(job, now.width, wanted)
+            array::is_array(job) && array::gains(job, now.width, wanted)
         };
         let Some((stored, job)) = self.stored(name)?.filter(grows) else {
             return Ok(false);
         };
-        let (further, allowed) = (
-            narrowed(&job, wanted - now.width),
-            self.prospect(&job).map(|it| it.allowed).unwrap_or_default(),
-        );
+        let Some(Prospect { best, allowed, .. }) = self.prospect(&job) else {
+            return Ok(false);
+        };
+        let has_begun = ["active", "succeeded", "failed"]
+            .iter()
+            .any(|field| job["status"][field].as_u64() > Some(0));
+        let further = narrowed(&job, wanted - if has_begun { now.width } else { 0 });
+        let home = now.site.clone().or(best.map(|site| site.target.site));
         let (own, others): (Vec<_>, Vec<_>) = allowed
             .iter()
-            .partition(|site| Some(&site.target.site) == now.site.as_ref());
+            .partition(|site| Some(&site.target.site) == home.as_ref());
         let stops = !others.is_empty()
             && !own
                 .iter()
@@ -233,6 +237,10 @@ impl Arrays<'_> {
                 .await?;
         }
         Ok(stops)
+    }
+
+    fn is_unassigned(&self, name: &str) -> bool {
+        jobs::is_unassigned(&self.federation.catalog, &app_of_job(self.namespace, name))
     }
 
     fn stored(&self, name: &str) -> Result<Option<(Stored, Value)>, RecordError> {
@@ -339,36 +347,4 @@ fn replace((key, entry): &Stored, object: &Value) -> Operation {
         records::write(object),
         Expect::Revision(entry.modified),
     )
-}
-
-/// Whether a Job has pods, or is between two of them.
-fn is_under_way(job: &Value) -> bool {
-    let has = |field: &str| job["status"][field].as_u64() > Some(0);
-    let is_suspended = job["spec"]["suspend"] == true || job.view().holds("Suspended");
-    has("active") || (!is_suspended && (has("succeeded") || has("failed")))
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::is_under_way;
-
-    #[test]
-    fn a_job_is_under_way_also_between_two_pods() {
-        let suspended = json!([{"type": "Suspended", "status": "True"}]);
-        for (status, expected) in [
-            (json!({}), false),
-            (json!({"active": 1}), true),
-            (json!({"succeeded": 2}), true),
-            (json!({"failed": 1}), true),
-            (json!({"succeeded": 2, "conditions": suspended}), false),
-        ] {
-            assert_eq!(
-                is_under_way(&json!({"status": status})),
-                expected,
-                "{status}"
-            );
-        }
-    }
 }

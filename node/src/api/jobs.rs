@@ -364,7 +364,7 @@ fn array_of(parts: &ApiParts, application: &Value, job: &Value) -> Option<(Array
         inherited,
     };
     let whole = (Placed::of(job) == Some(Placed::Alone)).then(|| {
-        let why = arrays.why_whole(job).unwrap_or("that had the capacity for all its pods at its start; a suspension stops these, and it then resumes at all sites");
+        let why = arrays.why_whole(job).unwrap_or("that had the capacity for all its pods at its start; it spreads when it outgrows that site, or when you suspend and resume it");
         format!("; at one site, because {why}")
     });
     Some((array::progress(job, &own, now()), whole.unwrap_or_default()))

@@ -78,8 +78,8 @@ lint_scripts() {
 }
 
 lint_dashboard() {
-  node -e 'process.exit(parseInt(process.versions.node) < 22 ? 1 : 0)' 2>/dev/null || {
-    [ -x "$cache/node/bin/node" ] || fetch node 'nodejs>=22'
+  node -e 'process.exit(parseInt(process.versions.node) < 26 ? 1 : 0)' 2>/dev/null || {
+    [ -x "$cache/node/bin/node" ] || fetch node 'nodejs>=26'
     PATH=$cache/node/bin:$PATH
   }
   cd ui || exit

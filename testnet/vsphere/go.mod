@@ -1,8 +1,8 @@
 module krake.dev/testnet/vsphere
 
-go 1.25.0
+go 1.27.0
 
-require github.com/vmware/govmomi v0.56.0
+require github.com/vmware/govmomi v0.56.2
 
 require (
 	github.com/google/uuid v1.6.0 // indirect

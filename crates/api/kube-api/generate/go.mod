@@ -1,3 +1,3 @@
 module krake.dev/kube-api/generate
 
-go 1.25.0
+go 1.27.0

@@ -16,7 +16,7 @@ use crate::ports;
 use crate::process::{self, LOOK, ProcessId};
 use crate::progress::Progress;
 
-const CONDA: [&str; 3] = ["python=3.11.17", "uv=0.12.21", "rabbitmq-server=4.2.5"];
+const CONDA: [&str; 3] = ["python=3.14.8", "uv=0.12.21", "rabbitmq-server=4.2.5"];
 const REQUIREMENTS: &str = include_str!("openstack/requirements.txt");
 const BIND_PORTS: &str = include_str!("openstack/bind_ports.py");
 const SCRIPTS: [(&str, &str); 5] = [
@@ -109,7 +109,7 @@ fn install(conda: &Prefix, into: &Path) -> anyhow::Result<()> {
         .arg(&venv);
     output_of(install.args(REQUIREMENTS.lines()))?;
     // Neutron finds its drivers only by the entry points of installed packages.
-    let modules = venv.join("lib/python3.11/site-packages");
+    let modules = venv.join("lib/python3.14/site-packages");
     let package = modules.join("bind_ports-1.dist-info");
     fs::create_dir(&package)?;
     fs::write(modules.join("bind_ports.py"), BIND_PORTS)?;

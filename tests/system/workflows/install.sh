@@ -4,17 +4,17 @@
 set -euo pipefail
 cd "$1"
 # The date pins all packages that are not named here.
-export UV_EXCLUDE_NEWER=2027-01-03T00:00:00Z UV_COMPILE_BYTECODE=1 UV_CACHE_DIR=$PWD/downloads
+export UV_EXCLUDE_NEWER=2027-01-08T00:00:00Z UV_COMPILE_BYTECODE=1 UV_CACHE_DIR=$PWD/downloads
 
 environment() {
   uv venv --python "$(command -v python)" "$1"
   uv pip install --python "$1" "${@:2}"
 }
 
-environment airflow apache-airflow==3.4.1 apache-airflow-providers-cncf-kubernetes==12.1.0
+environment airflow apache-airflow==3.4.1 apache-airflow-providers-cncf-kubernetes==12.1.1
 environment dagster dagster==1.13.27 dagster-k8s==0.29.27
 environment luigi luigi==3.8.1 pykube-ng==23.6.0
-environment parsl 'parsl[kubernetes]==2026.11.30'
+environment parsl 'parsl[kubernetes]==2026.12.14'
 environment prefect prefect==3.10.0 prefect-kubernetes==0.8.1
 environment snakemake snakemake==9.27.2 snakemake-executor-plugin-kubernetes==0.5.1 \
   snakemake-storage-plugin-s3==0.3.6

@@ -11,7 +11,7 @@ use krake_testnet::progress::Progress;
 use krake_tests::{Site, Testnet, wait_for};
 
 const HERE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/system/workflows");
-const CONDA: [&str; 2] = ["python=3.11.17", "uv=0.12.21"];
+const CONDA: [&str; 2] = ["python=3.14.8", "uv=0.12.21"];
 const INSTALL: &str = include_str!("install.sh");
 const IMAGES: &str = include_str!("images.sh");
 const FLOW: &str = include_str!("pipelines/prefect_flow.py");

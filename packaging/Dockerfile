@@ -1,6 +1,6 @@
 # The same image as packaging/build.sh writes. In the root of the repository:
 #   docker build --file packaging/Dockerfile --tag localhost/krake-node:VERSION .
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /source
 COPY . .
 # Released binaries keep the source of entropy that .cargo/config.toml leaves out.

@@ -11,8 +11,8 @@ use anyhow::Context as _;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use rcgen::{
-    BasicConstraints, Certificate, CertificateParams, CidrSubnet, DnType, ExtendedKeyUsagePurpose,
-    GeneralSubtree, IsCa, KeyPair, KeyUsagePurpose, NameConstraints,
+    BasicConstraints, CertificateParams, CertifiedIssuer, CidrSubnet, DnType,
+    ExtendedKeyUsagePurpose, GeneralSubtree, IsCa, KeyPair, KeyUsagePurpose, NameConstraints,
 };
 
 use crate::client::NodeClient;
@@ -149,7 +149,8 @@ impl ZoneCertificate {
         own.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         own.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         own.use_authority_key_identifier_extension = true;
-        let own = own.signed_by(&key, &authority(&self.zone, ca_key)?, ca_key)?;
+        let authority = authority(&self.zone, ca_key)?;
+        let own = own.signed_by(&key, &authority)?;
         let text = format!("{NAMES_LINE}{listed}\n{}{}", own.pem(), key.serialize_pem());
         write_private(&self.pair, text.as_bytes())
     }
@@ -159,7 +160,7 @@ impl ZoneCertificate {
 fn parameters(subject: &str, names: Vec<String>) -> anyhow::Result<CertificateParams> {
     let in_days = |days: i64| {
         let time = Timestamp::now().checked_add(SignedDuration::from_hours(24 * days))?;
-        let date = time.to_zoned(TimeZone::UTC).date();
+        let date = time.to_zoned_datetime(TimeZone::UTC).date();
         let (month, day) = (date.month().unsigned_abs(), date.day().unsigned_abs());
         anyhow::Ok(rcgen::date_time_ymd(date.year().into(), month, day))
     };
@@ -171,7 +172,7 @@ fn parameters(subject: &str, names: Vec<String>) -> anyhow::Result<CertificatePa
 }
 
 /// The certificate of the CA. Its key stays on disk, so name constraints limit it to the zone.
-fn authority(zone: &str, key: &KeyPair) -> anyhow::Result<Certificate> {
+fn authority<'a>(zone: &str, key: &'a KeyPair) -> anyhow::Result<CertifiedIssuer<'a, &'a KeyPair>> {
     let mut ca = parameters("krake-testnet CA", Vec::new())?;
     ca.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     ca.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -183,7 +184,7 @@ fn authority(zone: &str, key: &KeyPair) -> anyhow::Result<Certificate> {
         permitted_subtrees: vec![GeneralSubtree::DnsName(zone.to_owned())],
         excluded_subtrees: addresses.map(GeneralSubtree::IpAddress).into(),
     });
-    Ok(ca.self_signed(key)?)
+    Ok(CertifiedIssuer::self_signed(ca, key)?)
 }
 
 #[cfg(test)]

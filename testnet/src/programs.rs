@@ -71,19 +71,21 @@ struct Built {
     profile: String,
 }
 
-/// Recognizes `target/PROFILE/krake-testnet`, and `target/PROFILE/deps/TEST-hash` for a test.
+/// The directory `target/PROFILE` of a program in it, or of a test in its `build/CRATE/HASH/out`.
+pub fn profile_directory(executable: &Path) -> Option<&Path> {
+    let is_test = executable.parent()?.ends_with("out");
+    executable.ancestors().nth(if is_test { 5 } else { 1 })
+}
+
 fn built_by_cargo(executable: &Path) -> Option<Built> {
-    let mut directory = executable.parent()?.to_owned();
-    if directory.ends_with("deps") || directory.ends_with("examples") {
-        directory.pop();
-    }
+    let directory = profile_directory(executable)?.to_owned();
     let target = directory.parent()?.to_owned();
     // cargo leaves these files in its directories.
     if !directory.join(".cargo-lock").exists() && !target.join("CACHEDIR.TAG").exists() {
         return None;
     }
     // `cargo install --root` may put programs below a directory with such a tag.
-    if !directory.join("deps").is_dir() {
+    if !directory.join("build").is_dir() {
         return None;
     }
     let name = directory.file_name()?.to_str()?;
@@ -228,7 +230,7 @@ mod tests {
     fn the_profile_is_that_of_the_running_program() {
         let dir = tempfile::tempdir().unwrap();
         let target = dir.path().join("target");
-        std::fs::create_dir_all(target.join("release/deps")).unwrap();
+        std::fs::create_dir_all(target.join("release/build")).unwrap();
         let program = target.join("release/krake-testnet");
         assert_eq!(built_by_cargo(&program), None);
         std::fs::write(target.join("CACHEDIR.TAG"), "").unwrap();
@@ -239,8 +241,8 @@ mod tests {
         };
         assert_eq!(built_by_cargo(&program), Some(expected));
         assert_eq!(built_by_cargo(&target.join("bin/krake-testnet")), None);
-        std::fs::create_dir_all(target.join("debug/deps")).unwrap();
-        let test = built_by_cargo(&target.join("debug/deps/up-0123")).unwrap();
+        std::fs::create_dir_all(target.join("debug/build")).unwrap();
+        let test = built_by_cargo(&target.join("debug/build/a/0123/out/up-0123")).unwrap();
         assert_eq!(
             (test.profile.as_str(), test.directory),
             ("dev", target.join("debug"))

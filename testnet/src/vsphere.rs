@@ -46,7 +46,7 @@ pub async fn start(
     std::fs::create_dir_all(&datastores)?;
     if !file("password").exists() {
         let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
-        process::write_private(&file("key.pem"), own.key_pair.serialize_pem().as_bytes())?;
+        process::write_private(&file("key.pem"), own.signing_key.serialize_pem().as_bytes())?;
         std::fs::write(file("cert.pem"), own.cert.pem())?;
         let password = uuid::Uuid::new_v4().to_string();
         process::write_private(&file("password"), password.as_bytes())?;

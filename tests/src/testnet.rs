@@ -74,7 +74,7 @@ impl Up {
 fn set_ports(directory: &Path, ports: &[u16]) {
     let directory = Directory::new(directory).expect("the directory");
     let changed = directory.update(|state| {
-        for (site, ports) in state.sites.iter_mut().zip(ports.chunks_exact(3)) {
+        for (site, ports) in state.sites.iter_mut().zip(ports.as_chunks::<3>().0) {
             (site.api_port, site.peer_port, site.cluster_port) = (ports[0], ports[1], ports[2]);
             let contact = format!("peers.contacts.{}", site.profile.name);
             let address = format!("127.0.0.1:{}", site.peer_port);
@@ -117,10 +117,8 @@ fn programs() -> &'static Path {
     static PROGRAMS: OnceLock<PathBuf> = OnceLock::new();
     PROGRAMS.get_or_init(|| {
         let own = std::env::current_exe().expect("the path of this program");
-        let mut directory = own.parent().expect("a directory").to_owned();
-        if directory.ends_with("deps") {
-            directory.pop();
-        }
+        let directory = krake_testnet::programs::profile_directory(&own);
+        let directory = directory.expect("a directory").to_owned();
         let mut build = krake_testnet::programs::cargo();
         build
             .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
@@ -153,7 +151,7 @@ pub fn library(scratch: &Path, name: &str) -> PathBuf {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src").join(name);
     let compiler = std::env::var_os("CC").unwrap_or_else(|| "cc".into());
     let built = Command::new(compiler)
-        .args(["-shared", "-fPIC", "-o"])
+        .args(["-std=gnu23", "-shared", "-fPIC", "-o"])
         .arg(&library)
         .arg(source.with_extension("c"))
         .output()

@@ -10,7 +10,7 @@ use krake_testnet::containers::IMAGE;
 use krake_tests::lab::{self, Machine, Running};
 use krake_tests::terminal::Terminal;
 use krake_tests::{curl, openid, program, refused, run_within, succeeded, wait_for};
-use rcgen::{BasicConstraints, CertificateParams, CertifiedKey, DnType, IsCa, KeyPair};
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use serde_json::{Value, json};
 
 const SOON: Duration = Duration::from_secs(120);
@@ -39,23 +39,19 @@ fn shop() -> String {
         .replace("  namespace: default\n", "")
 }
 
-fn authority(name: &str) -> CertifiedKey {
+fn authority(name: &str) -> CertifiedIssuer<'static, KeyPair> {
     let mut settings = CertificateParams::default();
     settings.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     settings.distinguished_name.push(DnType::CommonName, name);
-    let key_pair = KeyPair::generate().unwrap();
-    let cert = settings.self_signed(&key_pair).unwrap();
-    CertifiedKey { cert, key_pair }
+    CertifiedIssuer::self_signed(settings, KeyPair::generate().unwrap()).unwrap()
 }
 
 /// Writes `tls.crt` and `tls.key` for this name to a machine.
-fn certify(authority: &CertifiedKey, machine: &Machine, name: &str) {
+fn certify(authority: &CertifiedIssuer<'static, KeyPair>, machine: &Machine, name: &str) {
     let mut settings = CertificateParams::new([name.to_owned()]).unwrap();
     settings.distinguished_name.push(DnType::CommonName, name);
     let key = KeyPair::generate().unwrap();
-    let certificate = settings
-        .signed_by(&key, &authority.cert, &authority.key_pair)
-        .unwrap();
+    let certificate = settings.signed_by(&key, authority).unwrap();
     std::fs::write(machine.home.join("tls.key"), key.serialize_pem()).unwrap();
     std::fs::write(machine.home.join("tls.crt"), certificate.pem()).unwrap();
 }
@@ -97,7 +93,7 @@ struct Lab {
     /// oslo and bergen have a cluster. lund has none, and is the node that users know.
     sites: [Machine; 3],
     nodes: Vec<Running>,
-    campus: CertifiedKey,
+    campus: CertifiedIssuer<'static, KeyPair>,
     laptop: Machine,
     network: lab::Lab,
 }
@@ -114,7 +110,7 @@ impl Lab {
             laptop: network.machine("laptop"),
             network,
         };
-        std::fs::write(directory.join("ca.crt"), lab.campus.cert.pem()).unwrap();
+        std::fs::write(directory.join("ca.crt"), lab.campus.pem()).unwrap();
         for (index, site) in lab.sites.iter().enumerate() {
             let (name, home, carbon) = (&site.name, site.home.display(), 10 + 400 * index);
             let mut config = format!(
@@ -209,7 +205,7 @@ impl Lab {
         let login = "login 10.77.0.3:7443 --ca-file ../ca.crt --client-certificate tls.crt --client-key tls.key";
         self.add_issuer(
             "cards",
-            &json!({"clientCertificateAuthority": self.campus.cert.pem()}),
+            &json!({"clientCertificateAuthority": self.campus.pem()}),
         );
         certify(&authority("campus"), &self.laptop, "carl");
         refused(&self.user(login), &["certificate"]);
@@ -383,7 +379,7 @@ fn a_user_logs_in_from_elsewhere_looks_into_pods_and_outlives_a_node() {
     let about = "--silent --insecure https://10.77.0.50:8443/.well-known/openid-configuration";
     until(&lab.laptop, "curl", about, "jwks_uri");
     let oidc = json!({"url": "https://10.77.0.50:8443", "clientId": "krake",
-        "scopes": ["offline_access"], "certificateAuthority": lab.campus.cert.pem()});
+        "scopes": ["offline_access"], "certificateAuthority": lab.campus.pem()});
     lab.add_issuer("campus", &json!({"oidc": oidc}));
     for team in ["team-a", "team-b"] {
         lab.operator(&format!(

@@ -1,5 +1,9 @@
 //! The protocols of each connection: all of them for members, only the join protocol for other
 //! nodes.
+#![expect(
+    unreachable_code,
+    reason = "libp2p's macro converts events that cannot exist"
+)]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -16,7 +16,7 @@ use krake_access::identity::SERVER_NAME;
 use krake_config::Config;
 use krake_kube_api::serve::{Acceptors, Certificate};
 use parking_lot::RwLock;
-use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, KeyPair, KeyUsagePurpose};
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose};
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject as _;
@@ -58,7 +58,7 @@ fn issue(file: &Path, site: &str, names: Vec<String>) -> anyhow::Result<(String,
         .push(DnType::CommonName, format!("krake {site}"));
     if !file.exists() {
         let key = KeyPair::generate()?;
-        let pem = key.serialize_pem() + &about.clone().self_signed(&key)?.pem();
+        let pem = key.serialize_pem() + &about.self_signed(&key)?.pem();
         // A temporary file can only be read by its owner.
         let mut new = tempfile::NamedTempFile::new_in(file.parent().unwrap_or(file))?;
         new.write_all(pem.as_bytes())?;
@@ -76,7 +76,7 @@ fn issue(file: &Path, site: &str, names: Vec<String>) -> anyhow::Result<(String,
         .distinguished_name
         .push(DnType::CommonName, SERVER_NAME);
     server.use_authority_key_identifier_extension = true;
-    let server = server.signed_by(&own, &about.self_signed(&signing)?, &signing)?;
+    let server = server.signed_by(&own, &Issuer::new(about, signing))?;
     Ok((authority.to_owned(), server.pem(), own.serialize_pem()))
 }
 

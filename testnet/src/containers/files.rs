@@ -2,7 +2,7 @@
 
 use anyhow::Context;
 use base64::Engine as _;
-use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, KeyPair};
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use serde_json::{Value, json};
 
 use super::{Cluster, Host, IMAGE, ids};
@@ -44,8 +44,7 @@ pub(super) fn write(cluster: &Cluster) -> anyhow::Result<()> {
 fn credentials(cluster: &Cluster) -> anyhow::Result<[(&'static str, String); 4]> {
     let mut authority = CertificateParams::default();
     authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let authority_key = KeyPair::generate()?;
-    let authority = authority.self_signed(&authority_key)?;
+    let authority = CertifiedIssuer::self_signed(authority, KeyPair::generate()?)?;
     let address = cluster.host.address().to_string();
     let names = [&address, "127.0.0.1", "10.96.0.1", "kubernetes.default.svc"];
     let mut own = CertificateParams::new(names.map(str::to_owned))?;
@@ -53,7 +52,7 @@ fn credentials(cluster: &Cluster) -> anyhow::Result<[(&'static str, String); 4]>
     subject.push(DnType::CommonName, "admin");
     subject.push(DnType::OrganizationName, "system:masters");
     let key = KeyPair::generate()?;
-    let certificate = own.signed_by(&key, &authority, &authority_key)?.pem();
+    let certificate = own.signed_by(&key, &authority)?.pem();
     let (name, key, authority) = (&cluster.name, key.serialize_pem(), authority.pem());
     let data = |text: &str| base64::engine::general_purpose::STANDARD.encode(text);
     let kubeconfig = json!({

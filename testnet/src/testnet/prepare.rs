@@ -83,7 +83,7 @@ pub(super) fn assign_gateways(
     let new = state.sites.iter_mut().filter(|site| site.gateway.is_none());
     let new: Vec<&mut SiteState> = new.collect();
     let taken = ports::allocate(directory.path(), new.len() * PORTS)?;
-    for (site, ports) in new.into_iter().zip(taken.chunks_exact(PORTS)) {
+    for (site, ports) in new.into_iter().zip(taken.as_chunks::<PORTS>().0) {
         site.gateway = Some(Gateway {
             link_port: ports[0],
             http_port: ports[1],
@@ -132,7 +132,7 @@ fn fresh(directory: &Directory, options: &UpOptions) -> anyhow::Result<State> {
     let taken = ports::allocate(directory.path(), chosen.len() * 3)?;
     let sites = chosen
         .into_iter()
-        .zip(taken.chunks_exact(3))
+        .zip(taken.as_chunks::<3>().0)
         .zip(technologies)
         .map(|((profile, ports), technology)| SiteState {
             profile,

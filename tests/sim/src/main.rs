@@ -18,6 +18,8 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 use indicatif::{ProgressBar, ProgressStyle};
 use krake_consensus::simulation::{Bug, Report, Scenario, run};
+#[cfg(test)]
+use krake_features as _;
 
 /// With the system's allocator, a simulation spends a fifth of its time there.
 #[global_allocator]

@@ -40,7 +40,7 @@ fn provider(net: &Testnet, scratch: &Path) -> Running {
     let [node, script] = openid::install();
     let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     std::fs::write(scratch.join("tls.crt"), own.cert.pem()).unwrap();
-    std::fs::write(scratch.join("tls.key"), own.key_pair.serialize_pem()).unwrap();
+    std::fs::write(scratch.join("tls.key"), own.signing_key.serialize_pem()).unwrap();
     let address = TcpListener::bind("127.0.0.1:0")
         .unwrap()
         .local_addr()

@@ -64,7 +64,7 @@ impl Pebble {
             "listenAddress": acme,
             "managementListenAddress": management,
             "certificate": certificate,
-            "privateKey": write("pebble.key", &own.key_pair.serialize_pem()),
+            "privateKey": write("pebble.key", &own.signing_key.serialize_pem()),
             "httpPort": http,
             "keyAlgorithm": "ecdsa",
             "retryAfter": {"authz": 1, "order": 1},

@@ -14,7 +14,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use axum::{Extension, Router};
-use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, KeyPair, KeyUsagePurpose};
+use rcgen::{
+    BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, KeyUsagePurpose,
+};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -105,8 +107,7 @@ fn issue() -> Result<(String, String, String), rcgen::Error> {
         .distinguished_name
         .push(DnType::CommonName, "krake loopback CA");
     // The CA's key is dropped at the end of this function, so no second certificate can be issued.
-    let authority_key = KeyPair::generate()?;
-    let authority = authority.self_signed(&authority_key)?;
+    let authority = CertifiedIssuer::self_signed(authority, KeyPair::generate()?)?;
     let names = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
     let mut server = CertificateParams::new(names.to_vec())?;
     server
@@ -115,7 +116,7 @@ fn issue() -> Result<(String, String, String), rcgen::Error> {
     // RFC 5280 demands it, and some clients check that.
     server.use_authority_key_identifier_extension = true;
     let key = KeyPair::generate()?;
-    let server = server.signed_by(&key, &authority, &authority_key)?;
+    let server = server.signed_by(&key, &authority)?;
     Ok((authority.pem(), server.pem(), key.serialize_pem()))
 }
 

@@ -393,7 +393,7 @@ pub fn elsewhere(providers: &[String]) -> String {
 
 /// Reads pairs of names and values.
 fn values(words: &[String]) -> Outcome<BTreeMap<String, f64>> {
-    let pairs = words.chunks_exact(2).map(|pair| {
+    let pairs = words.as_chunks::<2>().0.iter().map(|pair| {
         let value = pair[1].parse().ok().filter(|value: &f64| value.is_finite());
         value.map(|value| (pair[0].clone(), value)).ok_or_else(|| {
             let message = format!("`{}` is not a number: write --metric NAME VALUE", pair[1]);

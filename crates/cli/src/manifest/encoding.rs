@@ -24,12 +24,11 @@ pub fn decode(bytes: Vec<u8>) -> Result<String, String> {
     if wide.len() % 2 != 0 {
         return Err("it looks like UTF-16, but ends in the middle of a character".to_owned());
     }
-    let unit = |pair: &[u8]| match is_big_endian {
-        true => u16::from_be_bytes([pair[0], pair[1]]),
-        false => u16::from_le_bytes([pair[0], pair[1]]),
+    let text = match is_big_endian {
+        true => String::from_utf16be(wide),
+        false => String::from_utf16le(wide),
     };
-    let units: Vec<u16> = wide.chunks_exact(2).map(unit).collect();
-    String::from_utf16(&units).map_err(|_| "it looks like UTF-16, but is damaged".to_owned())
+    text.map_err(|_| "it looks like UTF-16, but is damaged".to_owned())
 }
 
 #[cfg(test)]

@@ -95,8 +95,7 @@ impl Group {
         let entries = ready.take_entries();
         if let Some(first) = entries.first() {
             if snapshot.is_none() && first.index <= self.raw.store().last() {
-                truncate_from =
-                    Some(first.index).filter(|_| !planted::has(Bug::TruncationNotWritten));
+                truncate_from = (!planted::has(Bug::TruncationNotWritten)).then_some(first.index);
             }
             must_write = true;
         }

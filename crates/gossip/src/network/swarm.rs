@@ -77,7 +77,7 @@ pub(super) fn build_swarm(
         join: libp2p_stream::Behaviour::new(),
         members: MembersOnly::new(inner, Arc::clone(members)),
     };
-    let mut swarm = SwarmBuilder::with_existing_identity(key)
+    let Ok(builder) = SwarmBuilder::with_existing_identity(key)
         .with_tokio()
         .with_quic_config(|mut quic| {
             // For peers that are no longer pinged. Otherwise pings detect a dead peer sooner.
@@ -95,12 +95,10 @@ pub(super) fn build_swarm(
                     }
                 })
                 .map(|(peer, muxer), _| (peer, Abrupt(muxer)))
-        })
-        .map_err(|error| start(error.to_string()))?
-        .with_other_transport(|_| circuits)
-        .map_err(|error| start(error.to_string()))?
-        .with_behaviour(|_| behaviour)
-        .map_err(|error| start(error.to_string()))?
+        });
+    let Ok(builder) = builder.with_other_transport(|_| circuits);
+    let Ok(builder) = builder.with_behaviour(|_| behaviour);
+    let mut swarm = builder
         .with_swarm_config(|config| {
             config
                 .with_idle_connection_timeout(Duration::from_secs(u64::from(u32::MAX)))

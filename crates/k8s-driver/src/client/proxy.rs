@@ -40,13 +40,13 @@ pub(crate) fn proxy_of(
         None => true,
     };
     let all = Matcher::builder().all(proxy.clone());
-    if !is_usable || all.build().intercept(server).is_none() {
+    if !is_usable || all.build_lossy().intercept(server).is_none() {
         return Err(format!(
             "{origin} is `{proxy}`: write http://HOST:PORT, https://HOST:PORT or socks5://HOST:PORT"
         ));
     }
     let matcher = Matcher::builder().all(proxy);
-    let matcher = matcher.no(excepted.unwrap_or_default()).build();
+    let matcher = matcher.no(excepted.unwrap_or_default()).build_lossy();
     Ok(matcher.intercept(server))
 }
 

@@ -141,10 +141,16 @@ fn certificates_that_kubectl_takes_are_taken() {
 }
 
 /// Whether a client with these settings completes a handshake with a server that is its own CA.
-fn accepts(client: &Arc<rustls::ClientConfig>, server: &rcgen::CertifiedKey) -> bool {
-    let key = rustls::pki_types::PrivateKeyDer::Pkcs8(server.key_pair.serialize_der().into());
-    let settings = rustls::ServerConfig::builder().with_no_client_auth();
-    let settings = settings
+fn accepts(
+    client: &Arc<rustls::ClientConfig>,
+    server: &rcgen::CertifiedKey<rcgen::KeyPair>,
+) -> bool {
+    let key = rustls::pki_types::PrivateKeyDer::Pkcs8(server.signing_key.serialize_der().into());
+    let provider = Arc::clone(client.crypto_provider());
+    let settings = rustls::ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
         .with_single_cert(vec![server.cert.der().clone()], key)
         .unwrap();
     let mut server = rustls::ServerConnection::new(Arc::new(settings)).unwrap();
@@ -164,9 +170,9 @@ fn a_pod_accepts_an_api_server_that_is_its_own_ca_and_follows_the_file() {
     let [first, second] = [(); 2].map(|()| {
         let mut settings = rcgen::CertificateParams::new(["kubernetes".to_owned()]).unwrap();
         settings.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-        let key_pair = rcgen::KeyPair::generate().unwrap();
-        let cert = settings.self_signed(&key_pair).unwrap();
-        rcgen::CertifiedKey { cert, key_pair }
+        let signing_key = rcgen::KeyPair::generate().unwrap();
+        let cert = settings.self_signed(&signing_key).unwrap();
+        rcgen::CertifiedKey { cert, signing_key }
     });
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, first.cert.pem()).unwrap();

@@ -53,7 +53,7 @@ pub fn time(text: &str) -> Result<f64, String> {
     let parsed = text.parse::<jiff::Timestamp>().or_else(|_| {
         let civil = text.parse::<jiff::civil::DateTime>()?;
         civil
-            .to_zoned(jiff::tz::TimeZone::UTC)
+            .to_zoned_datetime(jiff::tz::TimeZone::UTC)
             .map(|zoned| zoned.timestamp())
     });
     let time = parsed.map_err(|_| format!("`{}` is not a time", shortened(text)))?;

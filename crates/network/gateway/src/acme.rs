@@ -508,7 +508,7 @@ mod tests {
             (acme, (certificates.of("x.a.test").is_some(), is_renewal))
         };
         let issue = |acme: Acme| {
-            let pem = made.key_pair.serialize_pem() + &made.cert.pem();
+            let pem = made.signing_key.serialize_pem() + &made.cert.pem();
             std::fs::write(acme.file_of("*.a.test"), pem).unwrap();
             acme.ledger.lock().succeed("*.a.test", HOUR, now());
             acme.store().unwrap();

@@ -224,9 +224,10 @@ impl Zone<'_> {
         if let texts @ [_, ..] = &self.board.texts(routes, name)[..] {
             // The next challenge for this name must not meet a cached answer.
             let record = |text: &String| {
-                Record::from_rdata(asked.clone(), 0, RData::TXT(TXT::new(vec![text.clone()])))
+                let text = TXT::try_from(text.clone()).ok()?;
+                Some(Record::from_rdata(asked.clone(), 0, RData::TXT(text)))
             };
-            return Some(texts.iter().map(record).collect());
+            return Some(texts.iter().filter_map(record).collect());
         }
         if let Some(ways) = routes.hosts.get(name) {
             // The way that needs certificates has the fewest gateways.

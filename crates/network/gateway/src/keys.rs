@@ -71,7 +71,7 @@ impl Keys {
                 file.display()
             )
         })?;
-        let public = pair.public_key_der();
+        let public = rcgen::PublicKeyData::subject_public_key_info(&pair);
         let (server, client) = krake_tls::raw::configs(pair.serialize_der(), &public, PROTOCOL)?;
         Ok(Self {
             public,

@@ -211,7 +211,7 @@ impl Gateway {
 
     /// Does what is due after some time.
     async fn tidy(self: Arc<Self>) {
-        for second in 1_u64.. {
+        for second in 1..u64::MAX {
             tokio::time::sleep(Duration::from_secs(1)).await;
             self.pool.sweep();
             self.peers.sweep();

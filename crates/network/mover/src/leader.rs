@@ -328,7 +328,7 @@ impl Leader {
                 return Ok(false);
             }
             // Each file was the same at one time before `at` and at one time after it.
-            quiet = Some(at).filter(|_| !parts.iter().any(|part| part.is_changed));
+            quiet = parts.iter().all(|part| !part.is_changed).then_some(at);
             quiet = order.snapshot.or(quiet);
             futile = parts.into_iter().find_map(|part| part.obstacle);
             if quiet.is_some() || began.elapsed() > before / 2 {

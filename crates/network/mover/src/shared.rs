@@ -120,7 +120,7 @@ impl Shared {
         self.changed.wait_while(&mut state, |state| {
             state.order.is_none() && !state.is_stopped
         });
-        Some((state.order.clone()?, state.epoch)).filter(|_| !state.is_stopped)
+        (!state.is_stopped).then_some((state.order.clone()?, state.epoch))
     }
 
     /// Waits at most `time` for a state, and returns whether it has come.

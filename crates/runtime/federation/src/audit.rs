@@ -157,7 +157,7 @@ impl Trail {
     /// Commits collected records, and removes old ones from the groups that this node leads. Runs
     /// until the program ends.
     pub async fn keep(self) {
-        for round in 1.. {
+        for round in 1..usize::MAX {
             tokio::time::sleep(INTERVAL).await;
             self.flush().await;
             if round % TRIMMED_EVERY == 0

@@ -436,7 +436,7 @@ fn open_file(path: &Path) -> Result<Database, DatabaseError> {
     let mut options = std::fs::OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false);
     let file = options.mode(0o600).open(path)?;
-    open_in(FileBackend::new(file)?)
+    open_in(FileBackend::new(file))
 }
 
 fn open_in(backend: impl StorageBackend) -> Result<Database, DatabaseError> {

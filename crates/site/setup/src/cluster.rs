@@ -65,7 +65,7 @@ fn ask_kubeconfig(
             );
             Ok((PathBuf::from(path), names, current))
         })?;
-    let only = Some(names[0].as_str()).filter(|_| names.len() == 1);
+    let only = (names.len() == 1).then(|| names[0].as_str());
     let listed = names.join(", ");
     let text = format!("Context ({listed})");
     let question = Question::new(&text, "--context", given.context.as_deref().or(only));

@@ -303,7 +303,7 @@ impl<'a> JobView<'a> {
     /// Who has suspended it. For a CronJob, this is about the template of its runs.
     pub fn suspension(self) -> Option<Suspension> {
         let run = self.run();
-        let marks = Some(&run["metadata"]).filter(|_| self.is_live);
+        let marks = self.is_live.then(|| &run["metadata"]);
         let marks = marks.unwrap_or(&Value::Null);
         let suspend = row(self.kind).suspend.and_then(|at| run.pointer(at));
         let waits = marks["labels"][WAITING] == "true";

@@ -177,7 +177,7 @@ impl World for View {
 impl Simulation {
     /// For how long the leader has not heard the node of a site.
     fn silence(&self, site: usize) -> Duration {
-        let isolation = Some(&self.members.isolation).filter(|_| site != self.owner.site);
+        let isolation = (site != self.owner.site).then_some(&self.members.isolation);
         let mut times = isolation.into_iter().chain([&self.sites[site].silent]);
         let time = times.find(|time| time.contains(&self.now));
         time.map_or(Duration::ZERO, |time| self.now - time.start)

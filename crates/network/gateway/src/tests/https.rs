@@ -19,7 +19,7 @@ use crate::challenges::{Board, Challenge};
 fn made(names: &[&str]) -> (String, String) {
     let names = Vec::from_iter(names.iter().map(|name| (*name).to_owned()));
     let made = rcgen::generate_simple_self_signed(names).unwrap();
-    (made.cert.pem(), made.key_pair.serialize_pem())
+    (made.cert.pem(), made.signing_key.serialize_pem())
 }
 
 /// Gateways that end TLS for `shop`, while `blog` has a `tls` entry.

@@ -177,7 +177,7 @@ pub(super) async fn check(
             "the objects of the namespace would have {bytes} bytes at a site, the limit is {BYTES_MAX}: put large files into an image, or use another namespace"
         ));
     }
-    let old = Some(&old).filter(|_| !entries.is_empty() || !sent.is_null());
+    let old = (!entries.is_empty() || !sent.is_null()).then_some(&old);
     quotas
         .refusal_of_change(&app, old, &new)
         .map_or(Ok(()), refuse)

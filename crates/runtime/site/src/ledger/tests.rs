@@ -4,6 +4,7 @@ use std::io;
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
+use redb::BackendError;
 use redb::backends::InMemoryBackend;
 
 use super::*;
@@ -211,26 +212,26 @@ struct Disk {
 }
 
 impl StorageBackend for Disk {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.memory.len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         StorageBackend::read(&self.memory, offset, out)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.memory.set_len(len)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.flushes.fetch_add(1, Ordering::Relaxed);
         self.memory.sync_data()
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         if self.full.load(Ordering::Relaxed) {
-            return Err(ErrorKind::StorageFull.into());
+            return Err(io::Error::from(ErrorKind::StorageFull).into());
         }
         StorageBackend::write(&self.memory, offset, data)
     }

@@ -59,7 +59,13 @@ pub fn set_up() -> tokio::process::Child {
     let (source, delay) = (scratch.path().join("delay.c"), scratch.path().join("delay"));
     std::fs::write(&source, include_str!("delay.c")).unwrap();
     let mut compiler = Command::new(std::env::var_os("CC").unwrap_or_else(|| "cc".into()));
-    output_of(compiler.args(["-O2", "-o"]).arg(&delay).arg(source)).unwrap();
+    output_of(
+        compiler
+            .args(["-std=gnu23", "-O2", "-o"])
+            .arg(&delay)
+            .arg(source),
+    )
+    .unwrap();
     tokio::process::Command::new(delay)
         .args([DEVICE, &(ROUND_TRIP_MS / 2).to_string()])
         .kill_on_drop(true)

@@ -193,7 +193,7 @@ impl Pair {
     fn certificate(&self) -> String {
         let made = rcgen::generate_simple_self_signed([HOST.to_owned()]).unwrap();
         let file = self.files.path().join("public.pem");
-        std::fs::write(&file, made.cert.pem() + &made.key_pair.serialize_pem()).unwrap();
+        std::fs::write(&file, made.cert.pem() + &made.signing_key.serialize_pem()).unwrap();
         file.display().to_string()
     }
 

@@ -41,14 +41,11 @@ func check(err error) {
 }
 
 func addJobSet(ctx context.Context, mgr ctrl.Manager) {
-	client, events := mgr.GetClient(), mgr.GetEventRecorderFor("jobset")
+	client, events := mgr.GetClient(), mgr.GetEventRecorder("jobset")
 	check(jobset.AddToScheme(mgr.GetScheme()))
 	check(controllers.SetupJobSetIndexes(ctx, mgr.GetFieldIndexer()))
 	check(controllers.NewJobSetReconciler(client, mgr.GetScheme(), events).SetupWithManager(mgr))
-	hook, err := jobsethooks.NewJobSetWebhook(client)
-	check(err)
-	check(hook.SetupWebhookWithManager(mgr))
-	check(jobsethooks.NewPodWebhook(client).SetupWebhookWithManager(mgr))
+	check(jobsethooks.Setup(mgr))
 }
 
 func addTraining(mgr ctrl.Manager) {
@@ -66,7 +63,9 @@ type jobAPI struct {
 
 type dashboard = dashboardclient.RayDashboardClientInterface
 
-func (api jobAPI) GetDashboardClient(ctrl.Manager) func(*rayv1.RayCluster, string) (dashboard, error) {
+func (api jobAPI) GetDashboardClient(
+	context.Context, ctrl.Manager,
+) func(*rayv1.RayCluster, string) (dashboard, error) {
 	client := &dashboardclient.RayDashboardClient{}
 	client.InitClient(api.server.Client(), api.server.URL, "")
 	return func(*rayv1.RayCluster, string) (dashboard, error) { return client, nil }
@@ -78,7 +77,7 @@ func addRay(ctx context.Context, mgr ctrl.Manager) {
 	}
 	api := jobAPI{server: httptest.NewServer(http.HandlerFunc(succeeded))}
 	check(rayv1.AddToScheme(mgr.GetScheme()))
-	check(ray.NewReconciler(ctx, mgr, ray.RayClusterReconcilerOptions{}).SetupWithManager(mgr, 1))
+	check(ray.NewReconciler(mgr, ray.RayClusterReconcilerOptions{}).SetupWithManager(mgr, 1))
 	check(ray.NewRayJobReconciler(ctx, mgr, ray.RayJobReconcilerOptions{}, api).SetupWithManager(mgr, 1))
 }
 

@@ -15,8 +15,12 @@ fi
 install -d "$root/etc/ssl/certs"
 awk 1 $certificates/*.crt >"$root/etc/ssl/certs/ca-certificates.crt"
 install -D -t "$root/usr/bin" "$programs"/{krake-node,krakectl}
-for library in $(ldd "$root"/usr/bin/* | grep -o '/[^ ]* (0x' | cut -d' ' -f1 | sort -u); do
-  install -D "$library" "$root$library"
+libraries=$(ldd "$root"/usr/bin/* | grep -o '/[^ ]* (0x' | cut -d' ' -f1 | sort -u)
+libc=$(grep '/libc\.so' <<<"$libraries")
+# The image's loader knows none of the directories that this machine has added to its search.
+for library in $libraries; do
+  [[ ${library##*/} = lib* ]] && directory=${libc%/*} || directory=${library%/*}
+  install -D -t "$root$directory" "$library"
 done
 install -D -m 644 "$(dirname "$0")/../LICENSE" "$root/usr/share/doc/krake/copyright"
 install -D -m 644 -t "$root/usr/share/doc/krake/notices" "$notices"/*

@@ -134,13 +134,18 @@ END
 # The guard and the movers run the current build of krake-node. Like the released image, this one
 # has no shell, and its user is not root.
 import_node() {
-  local program=/run/krake/krake-node build library
+  local program=/run/krake/krake-node build libraries libc library directory
   build=$(stat --dereference --format '%s %y' $program)
   [ "$build" != "$(cat imported 2>/dev/null)" ] || return 0
   mkdir -p image/root/usr/bin
   ln -s $program image/root/usr/bin/
-  for library in $(LD_LIBRARY_PATH='' ldd $program | grep -o '/[^ ]*'); do
-    cp --parents --symbolic-link "$library" image/root
+  libraries=$(LD_LIBRARY_PATH='' ldd $program | grep -o '/[^ ]*')
+  libc=$(grep '/libc\.so' <<<"$libraries")
+  # The image's loader knows none of the directories that this machine has added to its search.
+  for library in $libraries; do
+    [[ ${library##*/} = lib* ]] && directory=${libc%/*} || directory=${library%/*}
+    mkdir -p "image/root$directory"
+    ln -s "$library" "image/root$directory/"
   done
   pack "$NODE_IMAGE" '{"User": "65532:65532", "Env": ["PATH=/usr/bin"], "Entrypoint": ["krake-node"]}' |
     ctr --namespace k8s.io images import -

@@ -29,7 +29,7 @@ echo 'root:x:0:0::/tmp:/bin/sh' >root/etc/passwd
 cp "$3" root/flows/
 prefix=${python%/bin/*}
 base=$(layer -C root . -C / --exclude={'*.a','lib'{python,tcl,tk}'*',site-packages} \
-  "${prefix#/}"/{bin/python{,3,"${python##*/python}"},lib})
+  "${prefix#/}"/{bin/python{,3,"${python##*/python}"},lib,share/zoneinfo})
 
 entries=()
 for tool in dagster parsl prefect snakemake; do

@@ -1,6 +1,6 @@
 //! Entry point of `krake-testnet`.
 
-// It is built for its program; see Cargo.toml.
+// The testnet depends on the node only so that one build compiles both programs.
 #[cfg(feature = "default")]
 use krake_node as _;
 

@@ -116,14 +116,18 @@ fn a_crash_loses_no_time_of_a_pod_that_the_cluster_has_deleted() {
     let mut batch = app("batch", "2", "carbon");
     batch["spec"]["placement"]["require"] = json!(["site = stockholm"]);
     deploy(net, &batch, "stockholm");
-    until_an_hour_has(net, &[("/coreHours", 2.0)]);
     let hours = || Some(report(net, "paris", "")?["series"].as_array()?.clone());
+    // The pod's first hour can lack a few milliseconds, so no tolerance is allowed here.
+    let is_whole = |hour: &Value| hour["coreHours"] == 2.0;
+    wait_for("the report has a whole hour of the pod", SOON, || {
+        hours()?.into_iter().find(is_whole)
+    });
 
     // The catalog gets none of the next hours before the crash.
     net.run(&["chaos", "partition", "stockholm:dresden,paris"]);
     let cut = wait_for("the report has hours without data", SOON, || {
         let hours = hours()?;
-        let first = hours.iter().rposition(|hour| hour["coreHours"] == 2.0)? + 2;
+        let first = hours.iter().rposition(is_whole)? + 2;
         (hours.len() >= first + 4).then_some(first..first + 2)
     });
     net.run(&["chaos", "kill", "stockholm", "--node-only"]);
@@ -141,7 +145,7 @@ fn a_crash_loses_no_time_of_a_pod_that_the_cluster_has_deleted() {
     net.run(&["chaos", "heal"]);
 
     let hours = wait_for("the site has filled in its hours", SOON, || {
-        hours().filter(|hours| hours[cut.end..].iter().any(|hour| hour["coreHours"] == 2.0))
+        hours().filter(|hours| hours[cut.end..].iter().any(is_whole))
     });
     for hour in &hours[cut] {
         assert_eq!(hour["coreHours"], 2.0, "{hour}");

@@ -35,9 +35,10 @@ const REMOVABLE: [(&str, &[&[&str]]); 10] = [
 /// What happens when the site is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Failover {
-    /// Start elsewhere at once. It may run twice for a while, and volumes start empty.
-    #[value(alias = "prompt")]
-    Immediate,
+    /// Start elsewhere at once. It may run twice for a while, and volumes start empty. Another
+    /// name for this mode is `immediate`.
+    #[value(alias = "immediate")]
+    Prompt,
     /// Start elsewhere when the old copy has certainly stopped.
     Exclusive,
     /// Wait for the site.
@@ -74,7 +75,7 @@ pub struct Settings {
     /// Copy volumes that cannot be mounted twice after the stop; it is down for the whole copy
     #[arg(long)]
     copy_after_stop: bool,
-    /// What happens when its site is lost [default: immediate; with volumes, never]
+    /// What happens when its site is lost [default: prompt; with volumes, never]
     #[arg(long, value_enum, value_name = "MODE")]
     failover: Option<Failover>,
     /// Start from the standby when the site has been silent for this long; needs --failover
@@ -196,7 +197,7 @@ impl Settings {
             }
         }
         let mode = self.failover.map(|mode| match mode {
-            Failover::Immediate => "prompt",
+            Failover::Prompt => "prompt",
             Failover::Exclusive => "exclusive",
             Failover::Never => "never",
         });

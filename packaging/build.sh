@@ -63,6 +63,8 @@ trap 'rm -rf "$work"' EXIT
 cd "$work"
 mkdir bin dist
 
+documents=("$repository"/{{README,ARCHITECTURE,CONTRIBUTING,SECURITY}.md,docs,examples})
+
 pack() {
   tar --create --format=gnu --sort=name --mtime="@$SOURCE_DATE_EPOCH" --numeric-owner \
     --owner=0 --group=0 "$@"
@@ -86,8 +88,7 @@ begin_package() {
   ln "bin/$1" "$1/usr/bin/"
   "bin/$1" man "$1/usr/share/man/man1" >/dev/null
   gzip -n -9 "$1"/usr/share/man/man1/*
-  cp -r --no-preserve=mode "$repository"/{README.md,ARCHITECTURE.md,docs,examples} \
-    "$here/debian/copyright" notices "$doc"
+  cp -r --no-preserve=mode "${documents[@]}" "$here/debian/copyright" notices "$doc"
   fill "$1" changelog | gzip -n -9 >"$doc/changelog.gz"
   install -D -m 644 "$here/debian/lintian-overrides" "$1/usr/share/lintian/overrides/$1"
 }
@@ -122,7 +123,7 @@ archive() {
   local name=krake-$version-linux-$architecture
   mkdir "$name"
   ln bin/* "$name"
-  cp -r --no-preserve=mode "$repository"/{LICENSE,README.md,docs,examples} \
+  cp -r --no-preserve=mode "$repository/LICENSE" "${documents[@]}" \
     "$here"/{node.toml,systemd,monitoring} notices "$name"
   pack "$name" | "${gzip[@]}" >"dist/$name.tar.gz"
 }

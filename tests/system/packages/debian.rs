@@ -160,7 +160,7 @@ fn packages_are_installed_upgraded_removed_and_purged() {
          bash-completion/completions/krakectl zsh/vendor-completions/_krakectl \
          doc/krake-node/docs/alerts.md doc/krakectl/docs/README.md doc/krakectl/changelog.gz \
          doc/krake-node/examples/shop.yaml krake/krake.rules.yml krake/krake.dashboard.json \
-         fish/vendor_completions.d/krakectl.fish; do test -s $file; done",
+         doc/krakectl/SECURITY.md fish/vendor_completions.d/krakectl.fish; do test -s $file; done",
     );
     the_units_are_valid_and_hardened(&root);
 

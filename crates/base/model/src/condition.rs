@@ -114,7 +114,7 @@ names! {
         ConstraintsHold(&[(PolicyMet, true)]): "its constraints hold where it runs",
         ConstraintsBroken(&[(PolicyMet, false)]): "the message says why it stays",
         WishesMet(&[(WishesMet, true)]):
-            "all its [preferences](../placement.md#several-sites-and-wishes) are met",
+            "all its [preferences](../placement.md#several-sites-and-preferences) are met",
         WishesBroken(&[(WishesMet, false)]): "the message names the unmet preferences",
         Available(&[(Available, true)]): "at least one of several copies serves",
         NoCopyReady(&[(Available, false)]): "no copy serves",

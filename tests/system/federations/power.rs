@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use krake_model::keys::PREEMPTIBLE;
 use krake_tests::apps::{ctl, node, runs_only_at};
-use krake_tests::jobs::{Run, Runs, job, template};
+use krake_tests::jobs::{Run, Runs, job, template, tied};
 use krake_tests::{Testnet, succeeded, wait_for};
 use serde_json::{Value, json};
 
@@ -350,6 +350,84 @@ fn wide_jobs_beside_a_service_take_turns_within_the_limit() {
         all.iter().filter(has_pod).count()
     };
     assert_eq!(all.iter().map(beside).max(), Some(2));
+}
+
+/// Gives all machines of the only site this value of the label `door`.
+fn set_doors(net: &Testnet, door: &str) {
+    let machines = node(net).cluster_raw("/api/v1/nodes");
+    let machines: Value = serde_json::from_slice(&machines.stdout).unwrap();
+    for machine in machines["items"].as_array().unwrap() {
+        let name = machine["metadata"]["name"].as_str().unwrap();
+        let labelled = json!({"apiVersion": "v1", "kind": "Node",
+            "metadata": {"name": name, "labels": {"door": door}}});
+        node(net).cluster_put(&format!("/api/v1/nodes/{name}"), &labelled);
+    }
+}
+
+/// Deletes the pod of the work `first`, and keeps the next one from a machine. The limit has room
+/// for only one such pod, so `second` must wait until `first` is deleted.
+fn keeps_its_watts_without_a_pod(namespace: &str, of_job: impl Fn(Value) -> Value) {
+    let net = Testnet::small(&["--sites", "1"]);
+    let runs = Runs::record(&net);
+    let jobs = || {
+        let names = running(&runs, "dresden").into_iter().map(|run| run.name);
+        Vec::from_iter(names.filter(|name| name != "web"))
+    };
+    let pods_that_draw = || {
+        let shown = node(&net).get(&["sites", "dresden"])?;
+        Some((shown["status"]["metrics"]["power.used"].as_f64()? / 20.0).round())
+    };
+    steer(&net, "dresden", "limit", 70.0);
+    set_doors(&net, "open");
+    apply_web(&net, 1, &[]);
+    until("the service runs", || pods_that_draw() == Some(2.0));
+    let mut first = job(namespace, "first", CPU_MILLIS, LONG);
+    first["spec"]["template"]["spec"]["nodeSelector"]["door"] = "open".into();
+    let first = of_job(first);
+    succeeded(&node(&net).apply(&first));
+    until("the first pod runs", || pods_that_draw() == Some(3.0));
+    succeeded(&node(&net).apply(&job("team", "second", CPU_MILLIS, LONG)));
+    // The queue has looked at `second` when a later Job has had its turn.
+    let let_a_round_pass = |name: &str| {
+        succeeded(&node(&net).apply(&job("team", name, 100, Duration::from_secs(3))));
+        runs.until(1, SOON, |run| run.name == name && run.has_succeeded);
+    };
+    let_a_round_pass("before");
+
+    set_doors(&net, "shut");
+    let pods = node(&net).cluster_get(&["pods", "-A", "-l", "work=first"]);
+    let pod = &pods.unwrap()["items"][0]["metadata"];
+    let [place, name] = ["namespace", "name"].map(|key| pod[key].as_str().unwrap());
+    node(&net).delete_in_cluster(&format!("/api/v1/namespaces/{place}/pods/{name}"));
+    until("the site has seen the gap, or has filled it", || {
+        pods_that_draw() == Some(2.0) || jobs() == ["second"]
+    });
+    let_a_round_pass("after");
+    assert_eq!(jobs(), [""; 0]);
+
+    set_doors(&net, "open");
+    until("its next pod runs", || jobs() == ["first"]);
+    let plural = first["kind"].as_str().unwrap().to_lowercase() + "s";
+    node(&net).delete(&[&plural, "first", "-n", namespace]);
+    until("its watts are free", || jobs() == ["second"]);
+}
+
+#[test]
+fn a_job_beside_a_service_keeps_its_watts_between_two_pods() {
+    keeps_its_watts_without_a_pod("lab", tied);
+}
+
+#[test]
+fn a_job_that_is_placed_by_itself_keeps_its_watts_between_two_pods() {
+    keeps_its_watts_without_a_pod("alone", |job| job);
+}
+
+#[test]
+fn the_run_of_a_cron_job_keeps_its_watts_between_two_pods() {
+    keeps_its_watts_without_a_pod("lab", |job| {
+        json!({"apiVersion": "batch/v1", "kind": "CronJob", "metadata": job["metadata"],
+            "spec": {"schedule": "@every 1s", "concurrencyPolicy": "Forbid", "jobTemplate": {"spec": job["spec"]}}})
+    });
 }
 
 #[test]

@@ -19,9 +19,9 @@ use parking_lot::Mutex;
 use serde_json::Value;
 
 pub(super) use self::jobs::{JobDraw, id_of};
-use super::SiteBackend;
 use super::context::{Context, part};
 use super::outbox::Outbox;
+use super::{CopyKey, SiteBackend};
 
 /// For how many milliseconds the site remembers what an application drew when it had to leave.
 const REMEMBERED_MS: i64 = 24 * 3_600_000;
@@ -55,6 +55,10 @@ part! {
             drawn: Mutex<BTreeMap<String, Draws>>,
             /// The part of that which the Jobs of Applications draw.
             jobs: Mutex<BTreeMap<AppUid, JobDraw>>,
+            /// The part of it which the other pods of each copy draw.
+            beside_jobs: Mutex<BTreeMap<CopyKey, f64>>,
+            /// What the running Jobs of each copy draw when they have all their pods.
+            held: Mutex<BTreeMap<CopyKey, BTreeMap<AppUid, f64>>>,
             /// The applications that were asked to leave. One whose pods draw more than its
             /// manifests say would otherwise return, and be asked again.
             excesses: Mutex<BTreeMap<AppUid, Excess>>,
@@ -216,16 +220,30 @@ impl Power {
         all
     }
 
-    /// The same with the promises. A promise and its pods count once.
-    fn draws(&self) -> Draws {
+    /// The same with the promises, and with the next pods of running Jobs. Each pod counts once.
+    /// What is `asked` counts like a promise.
+    fn draws(&self, asked: Option<(&Workload, &Resources)>) -> Draws {
         let (levers, mut all) = (self.levers.lock().clone(), self.drawn());
-        for backend in &self.context.backends {
-            let promised = backend.reservations.lock().promised();
-            for (workload, needs) in promised {
-                let promised = levers.draw_of(&workload, &needs);
-                let known = all.entry(Some(workload.uid)).or_insert(promised);
-                known.watts = known.watts.max(promised.watts);
+        let mut at_least = |uid: AppUid, least: Draw| {
+            let known = all.entry(Some(uid)).or_insert(least);
+            known.watts = known.watts.max(least.watts);
+        };
+        let backends = self.context.backends.iter();
+        let promised = Vec::from_iter(backends.flat_map(|one| one.reservations.lock().promised()));
+        let promised = promised
+            .iter()
+            .map(|(workload, needs)| (&**workload, needs));
+        let mut before = BTreeMap::new();
+        for (workload, needs) in promised.chain(asked) {
+            let draw = levers.draw_of(workload, needs);
+            at_least(workload.uid, draw);
+            if workload.part_of.is_some() {
+                let whole = levers.watts_of(&workload.components, None);
+                before.insert(workload.uid, whole - draw.watts);
             }
+        }
+        for (uid, watts) in self.with_all_pods(&before) {
+            at_least(uid, Draw { watts, until: None });
         }
         all
     }
@@ -238,7 +256,7 @@ impl Power {
     /// Whether others draw all that the operator wants.
     pub(super) fn is_demand_met(&self) -> bool {
         let wanted = self.levers.lock().wanted.as_ref().map(|one| one.at(now()));
-        wanted.is_none_or(|wanted| total(&self.draws()) >= wanted)
+        wanted.is_none_or(|wanted| total(&self.draws(None)) >= wanted)
     }
 
     /// Says why new work may not start if some applications were gone.
@@ -249,7 +267,7 @@ impl Power {
     ) -> impl Fn(&[AppUid]) -> Option<String> + Send + use<> {
         let (levers, now) = (self.levers.lock().clone(), now());
         let known = levers.limit.clone().map(|limit| {
-            let mut others = self.draws();
+            let mut others = self.draws(Some((workload, needs)));
             others.remove(&Some(workload.uid));
             let mut new = levers.draw_of(workload, needs);
             let each = self.last_draw(workload.uid, || levers.of_each_pod(&workload.components));

@@ -174,6 +174,7 @@ impl Capacity {
         if !has_jobs || !Feature::Batches.is_allowed(&self.context.federation.catalog) {
             return self.forget_copy(&key_of(assignment));
         }
+        self.power.note_widths(assignment, observed);
         // A namespace fails over whatever the power limit says, but its Jobs obey that.
         let promise = backend.reservations.lock().workload(&assignment.uid);
         let promise = promise.filter(|_| !is_plain || self.power.limit().is_none());
@@ -234,6 +235,7 @@ impl Capacity {
 
     /// Gives up the tickets of a copy.
     pub(crate) fn forget_copy(&self, key: &CopyKey) {
+        self.power.forget_widths(key);
         let tied = self.turns.lock().remove(key);
         if let Some((tied, backend)) = tied.zip(self.context.backend(&key.1)) {
             backend.with_queue(|queue, promises| {

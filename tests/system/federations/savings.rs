@@ -127,6 +127,11 @@ fn a_crash_loses_no_time_of_a_pod_that_the_cluster_has_deleted() {
     net.run(&["chaos", "partition", "stockholm:dresden,paris"]);
     let cut = wait_for("the report has hours without data", SOON, || {
         let hours = hours()?;
+        let last = hours.last()?;
+        assert!(
+            last["hours"].as_f64() > Some(0.0) || last["hoursWithoutData"].as_f64() > Some(0.0),
+            "the site's time is neither counted nor marked: {last}"
+        );
         let first = hours.iter().rposition(is_whole)? + 2;
         (hours.len() >= first + 4).then_some(first..first + 2)
     });
@@ -152,6 +157,17 @@ fn a_crash_loses_no_time_of_a_pod_that_the_cluster_has_deleted() {
     }
     let table = succeeded(&ctl(net, "report"));
     assert!(table.contains("during a failure of stockholm"), "{table}");
+}
+
+#[test]
+fn a_new_site_holds_the_end_of_a_report_before_its_first_regular_write() {
+    let net = Testnet::small(&["--sites=1", "--no-gateways"]);
+    // Without any record, a report ends at the present.
+    wait_for("the report ends at a time of regular writes", SOON, || {
+        let report = report(&net, "dresden", "")?;
+        let until: jiff::Timestamp = report["until"].as_str()?.parse().ok()?;
+        (until.as_millisecond() % 300_000 == 0).then_some(())
+    });
 }
 
 #[test]

@@ -57,14 +57,6 @@ pub(crate) struct Place {
     pub(crate) is_current: bool,
 }
 
-impl Place {
-    /// The time after which its runs are left out, because their records are not due yet.
-    pub(crate) fn horizon(&self) -> i64 {
-        let last = self.spans.last().filter(|_| self.is_current);
-        last.map_or(i64::MAX, |(_, to)| *to)
-    }
-}
-
 /// The days of all places, seen through a window of whole hours.
 #[derive(Debug)]
 pub struct History {
@@ -127,8 +119,11 @@ impl History {
             place.spans = merged(std::mem::take(&mut place.spans));
             place.is_current = place.spans.last().is_some_and(|(_, to)| *to >= due);
         }
-        let horizons = places.values().map(Place::horizon);
-        let written = horizons.filter(|horizon| *horizon != i64::MAX).max();
+        // The window waits for each write that is not overdue, or it would lack that place's time.
+        let current = places.values().filter(|place| place.is_current);
+        let written = current
+            .filter_map(|place| Some(place.spans.last()?.1))
+            .min();
         // A place that has restarted, or was cut off, ends between the times at which all write.
         let written = written.map(|time| time - time.rem_euclid(hour.saved_every()));
         let until = period

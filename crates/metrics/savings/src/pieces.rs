@@ -1,6 +1,6 @@
 //! Cuts the runs of one application into the pieces that were accounted, and those that were not.
 
-use crate::history::{History, Place, merged, outside, within};
+use crate::history::{History, merged, outside, within};
 use crate::records::{Run, Span};
 
 /// A part of a run.
@@ -38,10 +38,8 @@ fn without_overlaps(mut pieces: Vec<Piece<'_>>) -> (Vec<Piece<'_>>, Vec<Piece<'_
 impl<'a> Pieces<'a> {
     pub(crate) fn of(history: &History, runs: &'a [Run]) -> Self {
         let span_of = |run: &Run| {
-            let place = history.places.get(&run.place);
             let to = run.to.unwrap_or(i64::MAX).min(history.window.1);
-            let from = run.from.max(history.window.0);
-            (from, to.min(place.map_or(to, Place::horizon)))
+            (run.from.max(history.window.0), to)
         };
         let mut accounted = Vec::new();
         for run in runs {

@@ -343,6 +343,20 @@ fn a_report_ends_at_the_last_time_at_which_all_sites_write() {
 }
 
 #[test]
+fn a_report_ends_before_a_write_that_may_still_come_and_marks_one_that_is_overdue() {
+    let minutes = |is_down: fn(&str, i64) -> bool| {
+        let report = play(&Script { is_down, ..STEADY }).report(By::Site);
+        let until = (report.until.as_millis() - START) as f64 / HOUR as f64;
+        let total = report.total;
+        [until, total.hours, total.hours_without_data].map(|hours| (hours * 60.0).round())
+    };
+    let is_late = |site: &str, second| site == "DE" && second > 1432 * 60;
+    assert_eq!(minutes(is_late), [1430.0, 1430.0, 0.0]);
+    let is_overdue = |site: &str, second| site == "DE" && second > 1429 * 60;
+    assert_eq!(minutes(is_overdue), [1440.0, 1429.0, 11.0]);
+}
+
+#[test]
 fn thousands_of_short_jobs_are_counted_by_the_second_in_few_records() {
     let cores = |site: &str, second: i64| (site == "DE" && second % 11 < 3).then_some(4.0);
     let stored = play(&Script { cores, ..STEADY });

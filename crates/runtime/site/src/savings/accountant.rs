@@ -86,9 +86,7 @@ impl Accountant {
         let pause = Duration::from_millis(self.hour.sampled_every().unsigned_abs());
         let mut ticks = tokio::time::interval(pause);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        // All sites write at the same times, so that a report ends at the same time for all.
-        let round = |time: i64| time / self.hour.saved_every();
-        let (mut saved, mut has_failed) = (round(now().as_millis()), false);
+        let (mut sent, mut has_failed) = (None, false);
         loop {
             ticks.tick().await;
             let now = now().as_millis();
@@ -101,14 +99,18 @@ impl Accountant {
                 )]);
                 outbox.send();
             }
-            self.save(&mut accounts, outbox);
+            let has_day = self.save(&mut accounts, outbox);
             let failure = outbox.note(&self.data, now).await.err();
             if let Some(error) = failure.as_ref().filter(|_| !has_failed) {
                 warn!(%error, "the site's accounts were not saved, so a restart may lose some minutes of `krakectl report`: check the disk");
             }
             has_failed = failure.is_some();
-            if std::mem::replace(&mut saved, round(now)) != round(now) {
+            // All sites write at the same times, so that a report ends at the same time for all.
+            // The first day after a start goes at once: reports wait only for places that they know.
+            let round = Some(now / self.hour.saved_every());
+            if sent != round {
                 outbox.send();
+                sent = round.filter(|_| has_day || sent.is_some());
             }
         }
     }
@@ -209,10 +211,12 @@ impl Accountant {
         });
     }
 
-    fn save(&self, accounts: &mut [Account], outbox: &Outbox) {
-        let catalog = &self.federation.catalog;
+    /// Returns whether a day is among the new records.
+    fn save(&self, accounts: &mut [Account], outbox: &Outbox) -> bool {
+        let (catalog, mut has_day) = (&self.federation.catalog, false);
         for account in accounts {
             let changes = account.book.take_changes();
+            has_day |= !changes.days.is_empty();
             let days = changes.days.iter().map(|day| {
                 let key = day_key(&day.place, day.start).into();
                 (group_of(catalog, &day.place), key, records::write(day))
@@ -227,5 +231,6 @@ impl Accountant {
             });
             outbox.add(days.chain(runs));
         }
+        has_day
     }
 }

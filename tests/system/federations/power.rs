@@ -431,6 +431,22 @@ fn the_run_of_a_cron_job_keeps_its_watts_between_two_pods() {
 }
 
 #[test]
+fn a_job_that_gets_no_pod_keeps_no_watts() {
+    let net = Testnet::small(&["--sites", "1"]);
+    let runs = Runs::record(&net);
+    steer(&net, "dresden", "limit", 30.0);
+    let mut gated = job("lab", "gated", CPU_MILLIS, LONG);
+    gated["spec"]["template"]["spec"]["schedulingGates"] = json!([{"name": "example.org/never"}]);
+    succeeded(&node(&net).apply(&gated));
+    until("it has started", || {
+        let pods = node(&net).cluster_get(&["pods", "-A", "-l", "work=gated"]);
+        pods.is_some_and(|pods| pods["items"][0].is_object())
+    });
+    submit(&net, "a", 1, LONG);
+    runs.until(1, SOON, |run| run.name == "a-0");
+}
+
+#[test]
 fn a_wide_job_that_was_stopped_starts_again_with_fewer_pods() {
     let net = Testnet::small(&["--sites", "1"]);
     let runs = Runs::record(&net);

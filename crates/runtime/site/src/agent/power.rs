@@ -1,5 +1,6 @@
 //! What the site's applications draw, against the limit and the demand of its operator.
 
+mod held;
 mod jobs;
 
 use std::collections::BTreeMap;
@@ -19,9 +20,9 @@ use parking_lot::Mutex;
 use serde_json::Value;
 
 pub(super) use self::jobs::{JobDraw, id_of};
+use super::SiteBackend;
 use super::context::{Context, part};
 use super::outbox::Outbox;
-use super::{CopyKey, SiteBackend};
 
 /// For how many milliseconds the site remembers what an application drew when it had to leave.
 const REMEMBERED_MS: i64 = 24 * 3_600_000;
@@ -55,10 +56,7 @@ part! {
             drawn: Mutex<BTreeMap<String, Draws>>,
             /// The part of that which the Jobs of Applications draw.
             jobs: Mutex<BTreeMap<AppUid, JobDraw>>,
-            /// The part of it which the other pods of each copy draw.
-            beside_jobs: Mutex<BTreeMap<CopyKey, f64>>,
-            /// What the running Jobs of each copy draw when they have all their pods.
-            held: Mutex<BTreeMap<CopyKey, BTreeMap<AppUid, f64>>>,
+            held: Mutex<held::Held>,
             /// The applications that were asked to leave. One whose pods draw more than its
             /// manifests say would otherwise return, and be asked again.
             excesses: Mutex<BTreeMap<AppUid, Excess>>,
@@ -166,6 +164,7 @@ impl Power {
         }
         self.drawn.lock().insert(backend.name.clone(), drawn);
         self.note_jobs(backend, &pods, watts);
+        self.held.lock().note_pods(&backend.name, &pods, watts);
     }
 
     /// The pods of a backend. On a backend of machines, each assigned application counts as one.

@@ -96,6 +96,7 @@ fn the_report_agrees_with_the_played_day_and_survives_the_loss_of_a_site() {
         "default/batch",
         "best single site in hindsight",
         "have no data",
+        "lacks all that has run at stockholm since",
     ] {
         assert!(table.contains(text), "{table}");
     }
@@ -104,6 +105,11 @@ fn the_report_agrees_with_the_played_day_and_survives_the_loss_of_a_site() {
         csv.contains("\nsite,since,") && csv.contains("\nstockholm,"),
         "{csv}"
     );
+    assert!(csv.contains(",stockholm\n"), "{csv}");
+    for format in ["table", "csv"] {
+        let idle = succeeded(&ctl(&net, &format!("report -n idle -o {format}")));
+        assert!(idle.contains("all that has run at stockholm"), "{idle}");
+    }
     refused(
         &net.site("paris").raw("/v1/report?since=soon"),
         &["such as 7d"],

@@ -210,6 +210,22 @@ fn moves(report: &Report) -> String {
     }
 }
 
+/// What the report may lack because sites have failed. Work that began in a failure is in no figure.
+fn failures(report: &Report) -> impl Iterator<Item = String> {
+    let (ended, lasting): (Vec<_>, Vec<_>) =
+        report.failures.iter().partition(|one| one.to.is_some());
+    let lasting = lasting.into_iter().map(|one| {
+        let (site, from) = (&one.site, time(one.from));
+        format!("The report lacks all that has run at {site} since {from}: its accounts have not arrived.")
+    });
+    let sites = BTreeSet::from_iter(ended.into_iter().map(|one| one.site.as_str()));
+    let ended = (!sites.is_empty()).then(|| {
+        let sites = Vec::from_iter(sites).join(", ");
+        format!("Pods that were created or deleted during a failure of {sites} can lack their time in it.")
+    });
+    lasting.chain(ended)
+}
+
 fn notes(report: &Report) -> String {
     let total = &report.total;
     let gaps = [
@@ -233,14 +249,12 @@ fn notes(report: &Report) -> String {
         let sites = report.too_small.join(", ");
         format!("The best single site ({sites}) could not have held everything.\n")
     });
-    let failures = (!report.failures.is_empty()).then(|| {
-        let sites = BTreeSet::from_iter(report.failures.iter().map(|one| one.site.as_str()));
-        let sites = Vec::from_iter(sites).join(", ");
-        format!("Pods that were deleted during a failure of {sites} lack their time in it.\n")
-    });
     let method =
         "Estimated from the requests of scheduled pods, not measured. A negative saving is a loss.";
-    gaps.chain(failures).chain(too_small).collect::<String>() + method
+    gaps.chain(failures(report).map(|note| note + "\n"))
+        .chain(too_small)
+        .collect::<String>()
+        + method
 }
 
 /// A report as `krakectl report` prints it.
@@ -329,11 +343,15 @@ pub async fn run(session: &Session, arguments: &ReportArgs) -> Outcome {
     }
     match arguments.output {
         Output::Json => session.ui.out(&Format::Json.print(&answer)),
-        Output::Csv => session.ui.out(&report.to_csv().replace("\r\n", "\n")),
+        Output::Csv => {
+            failures(&report).for_each(|note| session.ui.note(&note));
+            session.ui.out(&report.to_csv().replace("\r\n", "\n"))
+        }
         Output::Table if report.groups.is_empty() => {
             session.ui.note(
                 "No application that you may list was accounted in this time. Sites store their accounts every 5 minutes.",
             );
+            failures(&report).for_each(|note| session.ui.note(&note));
             Ok(())
         }
         Output::Table => session.ui.out(&table(&report)),

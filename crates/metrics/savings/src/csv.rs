@@ -1,5 +1,7 @@
 //! A report as CSV (RFC 4180), with one row for each group.
 
+use std::collections::BTreeSet;
+
 use crate::report::{By, Group, Report};
 use crate::tally::{Amounts, DeviceHours, Figures};
 
@@ -29,7 +31,7 @@ const COUNTS: &[Named<Figures, f64>] = &[
     ("moves", |it| it.moves as f64),
 ];
 
-/// The last columns but those of devices.
+/// The last columns but those of failures and devices.
 const USAGE: &[Named<Figures, f64>] = &[
     ("core_hours", |it| it.core_hours),
     ("gib_hours", |it| it.gib_hours),
@@ -97,6 +99,9 @@ impl Report {
         for (heading, count) in USAGE {
             column(heading, &|group| number(Some(count(&group.figures))));
         }
+        let failed = BTreeSet::from_iter(self.failures.iter().map(|one| one.site.as_str()));
+        let failed = text(&Vec::from_iter(failed).join(" "));
+        column("failed_sites", &|_| failed.clone());
         for name in self.total.device_hours.iter().map(DeviceHours::name) {
             let value = |group: &Group| {
                 let own = group
@@ -126,9 +131,11 @@ mod tests {
             "hours": 13, "hoursWithoutData": 14, "hoursWithoutCarbon": 15, "hoursWithoutPrice": 16,
             "moves": 17, "withoutWaiting": amounts(18), "coreHours": 21, "gibHours": 22, "gpuHours": 23,
             "deviceHours": [{"resource": "nvidia.com/gpu", "model": "NVIDIA-L4", "hours": 24}]});
+        let failures = ["paris", "oslo", "paris"]
+            .map(|site| json!({"site": site, "from": "2026-03-01T09:00:00Z"}));
         let report = json!({"since": "2026-03-01T00:00:00Z", "until": "2026-03-02T00:00:00Z",
             "hourSeconds": 3600, "by": "app", "total": group, "groups": [group], "series": [],
-            "moves": [], "failures": [], "stays": [], "waitsFor": []});
+            "moves": [], "failures": failures, "stays": [], "waitsFor": []});
         let report: Report = serde_json::from_value(report).unwrap();
         let (since, until) = (report.since.to_string(), report.until.to_string());
         let columns = [
@@ -158,6 +165,7 @@ mod tests {
             ("core_hours", "21"),
             ("gib_hours", "22"),
             ("gpu_hours", "23"),
+            ("failed_sites", "oslo paris"),
             ("nvidia.com/gpu (NVIDIA-L4) hours", "24"),
         ];
         let (headings, values): (Vec<_>, Vec<_>) = columns.into_iter().unzip();

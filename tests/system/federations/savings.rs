@@ -109,6 +109,7 @@ fn the_report_agrees_with_the_played_day_and_survives_the_loss_of_a_site() {
     for format in ["table", "csv"] {
         let idle = succeeded(&ctl(&net, &format!("report -n idle -o {format}")));
         assert!(idle.contains("all that has run at stockholm"), "{idle}");
+        assert_eq!(idle.contains(",stockholm\n"), format == "csv", "{idle}");
     }
     refused(
         &net.site("paris").raw("/v1/report?since=soon"),

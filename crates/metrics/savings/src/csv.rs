@@ -69,12 +69,18 @@ impl Report {
             By::Namespace => "namespace",
             By::Site => "site",
         };
+        // Failed sites need a row even if nothing was accounted.
+        let unnamed = (self.groups.is_empty() && !self.failures.is_empty()).then(|| Group {
+            name: String::new(),
+            figures: self.total.clone(),
+        });
+        let groups = Vec::from_iter(self.groups.iter().chain(&unnamed));
         // The line of the headings, then one for each group.
-        let mut lines = vec![Vec::new(); 1 + self.groups.len()];
+        let mut lines = vec![Vec::new(); 1 + groups.len()];
         let mut column = |heading: &str, value: &dyn Fn(&Group) -> String| {
             let cells = [heading.to_owned()]
                 .into_iter()
-                .chain(self.groups.iter().map(value));
+                .chain(groups.iter().copied().map(value));
             for (line, cell) in lines.iter_mut().zip(cells) {
                 line.push(cell);
             }

@@ -229,7 +229,7 @@ impl Book {
     }
 
     /// Takes a sample: the site's metrics, the pods that run, and those that have just ended.
-    /// `describe` gets a pod of each account that is new, or whose stamp has changed.
+    /// `describe` gets one pod of each account that is new, or whose stamp has changed.
     pub fn sample(
         &mut self,
         now: i64,
@@ -239,7 +239,8 @@ impl Book {
     ) {
         let hour = self.day.hour;
         let is_known = |before: &i64| now - before <= OUTAGE_MAX && !self.was_silent;
-        if let Some(before) = self.sampled.filter(is_known) {
+        let before = self.sampled.filter(is_known);
+        if let Some(before) = before {
             let is_outage = self.begun.is_none() || now - before > PAUSE_MAX;
             // A backend may show a pod late, but one that it shows again is accounted already.
             if self.begun.is_some_and(|begun| before - begun > PAUSE_MAX) {
@@ -261,9 +262,31 @@ impl Book {
         }
         (self.sampled, self.was_silent) = (Some(now), false);
         self.begun.get_or_insert(now);
-        let all = self.count(now, pods);
+        // Describing reads the catalog, and an account may begin many runs in one outage.
+        let mut described = BTreeMap::new();
+        let mut describe = |pod: &Pod| {
+            let known = described.entry(pod.account);
+            known.or_insert_with(|| describe(pod)).clone()
+        };
+        // A run has one mean size, so a gap is accounted in the steps of the samples that it lacks.
+        // A sample that is only a little late takes no extra step.
+        let every = hour.sampled_every();
+        let missed = before.unwrap_or(now) + every..now - every / 2;
+        for time in missed.step_by(every as usize).chain([now]) {
+            self.step(time, pods, &mut describe);
+        }
+    }
+
+    /// Continues the runs up to `now`, which is the time of the sample or of a missed one.
+    fn step(
+        &mut self,
+        now: i64,
+        pods: &[Pod],
+        describe: &mut impl FnMut(&Pod) -> (AppKey, Resident),
+    ) {
+        let (hour, all) = (self.day.hour, self.count(now, pods));
         for (uid, used) in &all {
-            self.take(*uid, used, &mut describe);
+            self.take(now, *uid, used, describe);
         }
         let runs = &mut self.changes.runs;
         self.open.retain(|uid, open| {
@@ -285,17 +308,20 @@ impl Book {
         });
     }
 
-    /// Adds up the times of the pods that are not accounted yet.
+    /// Adds up the times of the pods that are not accounted yet, up to `now`.
     fn count<'a>(&mut self, now: i64, pods: &'a [Pod]) -> BTreeMap<AppUid, Used<'a>> {
         let (before, mut all) = (std::mem::take(&mut self.counted), BTreeMap::new());
+        let is_missed = self.sampled != Some(now);
         for pod in pods {
-            let from = before.get(&pod.id).unwrap_or(&pod.from);
-            let (from, to) = (
-                self.floor.max(*from).min(now),
-                pod.to.unwrap_or(now).min(now),
-            );
+            let from = *before.get(&pod.id).unwrap_or(&pod.from);
+            // A missed sample would have seen neither a later start nor a later end.
+            if is_missed && from > now {
+                continue;
+            }
+            let end = pod.to.filter(|to| !is_missed || *to <= now);
+            let (from, to) = (self.floor.max(from).min(now), end.unwrap_or(now).min(now));
             self.counted.insert(pod.id, to.max(from));
-            if pod.to.is_some() && to <= from {
+            if end.is_some() && to <= from {
                 continue;
             }
             let used = all.entry(pod.account).or_insert(Used {
@@ -306,7 +332,7 @@ impl Book {
             });
             used.sum.add(&pod.size, (to - from) as f64);
             used.span = (used.span.0.min(from), used.span.1.max(to));
-            if pod.to.is_none() {
+            if end.is_none() {
                 used.present.get_or_insert_default().add(&pod.size, 1.0);
             }
         }
@@ -315,6 +341,7 @@ impl Book {
 
     fn take(
         &mut self,
+        now: i64,
         uid: AppUid,
         used: &Used<'_>,
         describe: &mut impl FnMut(&Pod) -> (AppKey, Resident),
@@ -322,8 +349,11 @@ impl Book {
         let (stamp, runs) = (used.pod.stamp, &mut self.changes.runs);
         if let Some(open) = self.open.get_mut(&uid) {
             let is_same = stamp.is_none() || stamp == open.stamp;
+            // The stamp of plain Jobs changes at each write, but missed samples share one stamp.
+            let every = self.day.hour.saved_every();
+            let is_stale = |to: i64| open.run.of_jobs && to / every != now / every;
             // An application without pods may have been at another site meanwhile.
-            if is_same || open.run.to.is_none() {
+            if open.run.to.is_none_or(|to| is_same && !is_stale(to)) {
                 let goes_on = open.run.to.is_none() && used.present.is_some();
                 if goes_on && open.is_old(self.day.hour, open.until) && !open.is_steady(used) {
                     runs.push(open.renew());

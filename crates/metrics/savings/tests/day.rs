@@ -1,7 +1,8 @@
 //! Plays days through the books of sites, and compares reports with calculations of its own.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use krake_model::{AppKey, AppUid, Timestamp};
 use krake_savings::{
@@ -476,4 +477,114 @@ fn an_ended_pod_that_is_listed_again_counts_once() {
     let runs = book.take_changes().runs.into_iter();
     let runs = Vec::from_iter(runs.map(|run| (run.from, run.to, run.size.cores)));
     assert_eq!(runs, [(pod.from, pod.to, 1.0)]);
+}
+
+/// A pod of one core. Times are seconds since the start of the day.
+fn pod(account: u128, from: i64, to: Option<i64>) -> Pod {
+    Pod {
+        id: (account as u64) << 32 | from.unsigned_abs(),
+        account: AppUid::new(uuid::Uuid::from_u128(account)),
+        stamp: None,
+        size: Size {
+            cores: 1.0,
+            ..Size::default()
+        },
+        from: START + from * 1000,
+        to: to.map(|to| START + to * 1000),
+    }
+}
+
+/// Samples the pods for three hours, except in the seconds of `down`. The cluster keeps all pods.
+fn watch(pods: &[Pod], of_jobs: bool, down: Range<i64>, restarts: bool) -> Stored {
+    let (mut stored, mut book) = (Stored::default(), None);
+    for second in (0..=3 * 3600).step_by(15) {
+        let now = START + second * 1000;
+        if down.contains(&second) {
+            book.take_if(|_| restarts);
+            continue;
+        }
+        let listed = pods.iter().filter(|pod| pod.from <= now).map(|pod| Pod {
+            to: pod.to.filter(|to| *to <= now),
+            // A site changes the stamp of plain Jobs every five minutes.
+            stamp: Some(if of_jobs { now as u64 / 300_000 } else { 0 }),
+            ..pod.clone()
+        });
+        let book = book.get_or_insert_with(|| stored.open("DE", 5.0, now));
+        let mut described = BTreeSet::new();
+        book.sample(now, &BTreeMap::new(), &Vec::from_iter(listed), |pod| {
+            assert!(described.insert(pod.account), "described twice");
+            let app = AppKey::new("lab", pod.account.to_string());
+            let resident = Resident {
+                of_jobs,
+                ..Resident::default()
+            };
+            (app, resident)
+        });
+        let changes = book.take_changes();
+        for day in changes.days {
+            stored.days.insert((day.place.clone(), day.start), day);
+        }
+        for run in changes.runs {
+            stored.runs.insert((run.uid.to_string(), run.from), run);
+        }
+    }
+    stored
+}
+
+/// Checks that 50 minutes of outage around a full hour change nothing but the list of failures.
+#[track_caller]
+fn outage_changes_nothing(pods: &[Pod], of_jobs: bool) {
+    let sampled = watch(pods, of_jobs, 0..0, false);
+    let expected = sampled.report(By::App);
+    for restarts in [true, false] {
+        let filled = watch(pods, of_jobs, 2415..5400, restarts);
+        let report = filled.report(By::App);
+        for hour in 0..3 {
+            let [one, other] = [&report, &expected].map(|report| {
+                let figures = &report.series[hour].figures;
+                [figures.hours, figures.core_hours]
+            });
+            let is_near = (0..2).all(|at| (one[at] - other[at]).abs() < 1e-9);
+            assert!(is_near, "hour {hour}: {one:?} is not {other:?}");
+        }
+        assert_eq!(filled.runs.len(), sampled.runs.len());
+        let outages = filled.days.values().flat_map(|day| day.outages.clone());
+        assert!(outages.eq([(START + 2_400_000, START + 5_400_000)]));
+    }
+}
+
+#[test]
+fn a_filled_in_outage_leaves_out_the_time_between_the_runs_of_a_cron_job() {
+    let runs = (7..10_000).step_by(900);
+    let pods = Vec::from_iter(runs.map(|at| pod(1, at, Some(at + 200))));
+    outage_changes_nothing(&pods, false);
+}
+
+#[test]
+fn a_filled_in_outage_counts_use_in_its_own_hour() {
+    let pods = [
+        pod(1, 0, None),
+        pod(1, 2500, Some(3100)),
+        pod(2, 1000, Some(3333)),
+        pod(2, 4444, None),
+        pod(3, 0, None),
+        pod(3, 5391, None),
+    ];
+    outage_changes_nothing(&pods, false);
+}
+
+#[test]
+fn a_filled_in_outage_counts_short_jobs_once_and_in_few_records() {
+    let runs = (0..2000).chain(2600..3000).chain(4200..10_000).step_by(20);
+    let pods = Vec::from_iter(runs.map(|at| pod(1, at, Some(at + 7))));
+    outage_changes_nothing(&pods, false);
+}
+
+#[test]
+fn a_filled_in_outage_leaves_out_the_same_short_pauses_between_plain_jobs() {
+    for (every, length) in [(240, 60), (300, 60), (130, 100), (420, 200)] {
+        let runs = (7..10_000).step_by(every);
+        let pods = Vec::from_iter(runs.map(|at| pod(1, at, Some(at + length))));
+        outage_changes_nothing(&pods, true);
+    }
 }

@@ -1,6 +1,7 @@
 //! The handle to the network, and in the submodules the tasks behind it.
 
 mod abrupt;
+mod any_port;
 mod calls;
 mod connections;
 mod direct;

@@ -15,7 +15,7 @@ use krake_model::report::{SignedReport, SiteReport};
 use krake_model::time::Timestamp;
 use parking_lot::Mutex;
 use tokio::io::AsyncReadExt as _;
-use tokio::net::{TcpSocket, TcpStream, UdpSocket};
+use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use tokio::sync::watch;
 
 const LIMIT: Duration = Duration::from_secs(20);
@@ -228,6 +228,16 @@ async fn on_one_link_connections_are_over_tcp() {
         let (all, quic) = connections(member);
         assert!(all >= 2 && quic == 0, "{quic} of {all} over QUIC");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_dial_over_tcp_does_not_need_the_port_of_its_listener() {
+    let (a, b) = (start(1).await, start(2).await);
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    dials_at(&a, &b, listener.local_addr().unwrap()).await;
+    let accepted = tokio::time::timeout(LIMIT, listener.accept()).await;
+    let (_, from) = accepted.unwrap().unwrap();
+    assert_ne!(from.to_string(), a.peer.addresses[0]);
 }
 
 /// Longer than QUIC waits for the member, and than its retries take.

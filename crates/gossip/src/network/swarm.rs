@@ -16,6 +16,7 @@ use libp2p::{
 };
 
 use super::abrupt::Abrupt;
+use super::any_port::AnyPort;
 use super::relays;
 use super::upgrade::Upgrade;
 use crate::behaviour::{Behaviour, Inner, MemberSet, MembersOnly};
@@ -86,7 +87,8 @@ pub(super) fn build_swarm(
             quic
         })
         .with_other_transport(|_| {
-            tcp::tokio::Transport::new(tcp::Config::default().nodelay(true))
+            let config = tcp::Config::default().nodelay(true);
+            AnyPort(tcp::tokio::Transport::new(config))
                 .and_then(|socket, point| async move {
                     if point.is_dialer() {
                         upgrade.outbound(socket).await

@@ -17,7 +17,7 @@ use tracing::debug;
 /// that time would then be connected over QUIC.
 const QUIC_EVERY: u32 = 40;
 /// TCP counts as blocked after one timeout, or after this many other failures in a row. A single
-/// handshake also fails when two dials cross, and the member would then stay connected over QUIC.
+/// handshake also fails when a member restarts, which would then stay connected over QUIC.
 const FAILURES_MAX: u32 = 3;
 /// An address where another node answered is left out for this many dials, that is 10 minutes. If
 /// the right member comes back there earlier, it dials this node.
@@ -264,7 +264,7 @@ mod tests {
         assert!(tries_quic(&mut dials), "that says nothing of TCP");
         dials.connected(&peer, false);
         for _ in 0..FAILURES_MAX {
-            assert!(!tries_quic(&mut dials), "two dials may have crossed");
+            assert!(!tries_quic(&mut dials), "it may be restarting");
             dials.failed(peer, &failure(io::ErrorKind::ConnectionReset));
         }
         assert!(tries_quic(&mut dials));

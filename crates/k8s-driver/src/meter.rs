@@ -71,7 +71,7 @@ fn time(value: &Value) -> Option<Timestamp> {
     Timestamp::deserialize(value).ok()
 }
 
-/// The start of a pod by its status, and the end of its last container.
+/// When a pod was scheduled, and when it ended, by its status.
 fn listed_times(pod: &DynamicObject) -> (Option<Timestamp>, Option<Timestamp>) {
     let status = &pod.data["status"];
     let created = pod.metadata.creation_timestamp.as_ref();
@@ -79,9 +79,17 @@ fn listed_times(pod: &DynamicObject) -> (Option<Timestamp>, Option<Timestamp>) {
     let containers = ["initContainerStatuses", "containerStatuses"].map(|key| list(status, key));
     let ends = containers.into_iter().flatten();
     let ends = ends.filter_map(|one| time(&one["state"]["terminated"]["finishedAt"]));
+    let since = |kind: &str, state: &str| {
+        let mut conditions = list(status, "conditions").iter();
+        let found = conditions.find(|one| one["type"] == kind && one["status"] == state)?;
+        time(&found["lastTransitionTime"])
+    };
+    // As for the watch, a pod begins before the kubelet takes it, and ends with its sandbox.
+    let start = since("PodScheduled", "True").or(time(&status["startTime"]));
+    let end = ends.max();
+    let end = end.and(end.max(since("PodReadyToStartContainers", "False")));
     // A status has whole seconds. Without the half, all pods that a restart has missed lose time.
-    let [start, end] = [time(&status["startTime"]).or(created), ends.max()]
-        .map(|second| Some(second?.plus_millis(500)));
+    let [start, end] = [start.or(created), end].map(|second| Some(second?.plus_millis(500)));
     (start, end)
 }
 
@@ -264,5 +272,15 @@ mod tests {
         assert_eq!(times, [&[listed], &watched[..]].concat());
         meter.forget(at(21).plus_millis(KEPT_MS));
         assert!(meter.pods.is_empty());
+    }
+
+    #[test]
+    fn a_listed_pod_counts_from_its_binding_to_the_end_of_its_sandbox() {
+        let status = json!({"phase": "Succeeded", "startTime": at(2), "conditions": [
+            {"type": "PodReadyToStartContainers", "status": "False", "lastTransitionTime": at(6)},
+            {"type": "PodScheduled", "status": "True", "lastTransitionTime": at(1)}],
+            "containerStatuses": [{"state": {"terminated": {"finishedAt": at(4)}}}]});
+        let [from, to] = [1, 6].map(|second| Some(at(second).plus_millis(500)));
+        assert_eq!(listed_times(&pod("a", "a", &status)), (from, to));
     }
 }

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use krake_model::keys::PREEMPTIBLE;
+use krake_model::keys::{DURATION, PREEMPTIBLE, PRIORITY};
 use krake_tests::apps::{ctl, node, runs_only_at};
 use krake_tests::jobs::{Run, Runs, job, template, tied};
 use krake_tests::{Testnet, succeeded, wait_for};
@@ -424,26 +424,73 @@ fn a_job_that_is_placed_by_itself_keeps_its_watts_between_two_pods() {
 
 #[test]
 fn the_run_of_a_cron_job_keeps_its_watts_between_two_pods() {
-    keeps_its_watts_without_a_pod("lab", |job| {
-        json!({"apiVersion": "batch/v1", "kind": "CronJob", "metadata": job["metadata"],
-            "spec": {"schedule": "@every 1s", "concurrencyPolicy": "Forbid", "jobTemplate": {"spec": job["spec"]}}})
-    });
+    keeps_its_watts_without_a_pod("lab", |job| cron_of(&job));
+}
+
+/// A CronJob that always has one such run.
+fn cron_of(job: &Value) -> Value {
+    json!({"apiVersion": "batch/v1", "kind": "CronJob", "metadata": job["metadata"],
+        "spec": {"schedule": "@every 1s", "concurrencyPolicy": "Forbid", "jobTemplate": {"spec": job["spec"]}}})
+}
+
+/// The limit has room for one pod of a Job, and no machine takes that of the work `first`.
+fn gives_way_without_a_first_pod(namespace: &str, of_job: impl Fn(Value) -> Value) {
+    let net = Testnet::small(&["--sites", "1"]);
+    let runs = Runs::record(&net);
+    let pods = || node(&net).cluster_get(&["pods", "-A", "-l", "work=first"]);
+    let has_pod = || pods().map(|pods| pods["items"][0].is_object());
+    steer(&net, "dresden", "limit", 70.0);
+    apply_web(&net, 1, &[]);
+    until("the service runs", || running(&runs, "dresden").len() == 2);
+    let mut first = job(namespace, "first", CPU_MILLIS, LONG);
+    first["spec"]["template"]["spec"]["schedulingGates"] = json!([{"name": "example.org/never"}]);
+    first["metadata"]["annotations"][PRIORITY] = "5".into();
+    let first = of_job(first);
+    succeeded(&node(&net).apply(&first));
+    until("it has started", || has_pod() == Some(true));
+    for name in ["second", "third"] {
+        succeeded(&node(&net).apply(&job(namespace, name, CPU_MILLIS, LONG)));
+    }
+    let next = |name: &str| runs.until(1, SOON, |run| run.name == name);
+    next("second");
+    until("it is suspended", || has_pod() == Some(false));
+
+    let delete = |name: &str| node(&net).delete(&["jobs", name, "-n", namespace]);
+    // The counted run of a CronJob has no place in the queue.
+    let last = if first["kind"] == "Job" {
+        until("`why` has the reason", || {
+            let why = ctl(&net, &format!("why job first -n {namespace}")).stdout;
+            let why = String::from_utf8(why).unwrap();
+            (Vec::from_iter(why.split_whitespace()).join(" ")).contains("it got no pod")
+        });
+        delete("second");
+        next("third");
+        "third"
+    } else {
+        delete("third");
+        "second"
+    };
+    assert_eq!(has_pod(), Some(false));
+    delete(last);
+    until("it has its next turn", || has_pod() == Some(true));
 }
 
 #[test]
-fn a_job_that_gets_no_pod_keeps_no_watts() {
-    let net = Testnet::small(&["--sites", "1"]);
-    let runs = Runs::record(&net);
-    steer(&net, "dresden", "limit", 30.0);
-    let mut gated = job("lab", "gated", CPU_MILLIS, LONG);
-    gated["spec"]["template"]["spec"]["schedulingGates"] = json!([{"name": "example.org/never"}]);
-    succeeded(&node(&net).apply(&gated));
-    until("it has started", || {
-        let pods = node(&net).cluster_get(&["pods", "-A", "-l", "work=gated"]);
-        pods.is_some_and(|pods| pods["items"][0].is_object())
+fn a_job_beside_a_service_gives_way_without_a_first_pod() {
+    gives_way_without_a_first_pod("lab", tied);
+}
+
+#[test]
+fn a_job_that_is_placed_by_itself_gives_way_without_a_first_pod() {
+    gives_way_without_a_first_pod("alone", |job| job);
+}
+
+#[test]
+fn the_run_of_a_cron_job_gives_way_without_a_first_pod() {
+    gives_way_without_a_first_pod("lab", |mut job| {
+        job["metadata"]["annotations"][DURATION] = "1h".into();
+        cron_of(&job)
     });
-    submit(&net, "a", 1, LONG);
-    runs.until(1, SOON, |run| run.name == "a-0");
 }
 
 #[test]

@@ -5,7 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use krake_driver::{Observed, Width, Workload};
+use krake_model::Timestamp;
 use krake_model::continuity::UnreadyState;
+use krake_model::jobs::JobState;
 use krake_workload::jobs::peers::{narrowed, takes_turns};
 use krake_workload::jobs::{JobKind, JobView, comes_to_rest};
 use krake_workload::{digest, title};
@@ -29,6 +31,8 @@ pub struct Turns {
     ended: BTreeSet<String>,
     /// The titles of the Jobs that have lost their precedence.
     queued: BTreeSet<String>,
+    /// When each Job was suspended that got no pod, and whether the backend has shown that since.
+    pub(super) sent_back: BTreeMap<String, (Timestamp, bool)>,
 }
 
 impl Turns {
@@ -67,6 +71,17 @@ impl Turns {
             |job: &String| observed.widths.get(job).is_some_and(|width| width.now > 0);
         self.granted
             .retain(|job, _| is_promised && !has_started(job));
+        self.sent_back.retain(|name, (_, has_waited)| {
+            let mut jobs = observed.jobs.iter();
+            let waits = jobs.any(|job| job.name == *name && job.state == JobState::Waiting);
+            *has_waited |= waits;
+            waits || !*has_waited
+        });
+    }
+
+    /// Lets the Job with this name wait behind all others of its namespace, until it starts again.
+    pub fn send_back(&mut self, job: &str, now: Timestamp) {
+        self.sent_back.insert(job.to_owned(), (now, false));
     }
 
     /// Whether a Job has ended at the backend.
@@ -140,7 +155,7 @@ impl Turns {
     }
 
     /// The titles of the Jobs that start or resume only with a ticket.
-    pub(super) fn held(&self, assignment: &Assignment) -> BTreeSet<String> {
+    pub fn held(&self, assignment: &Assignment) -> BTreeSet<String> {
         let [_, held] = self.by_precedence(assignment);
         // Only the owner of a Job that is placed by itself knows that Job's constraints.
         let is_granted = |one: &Value, job: JobView<'_>| {

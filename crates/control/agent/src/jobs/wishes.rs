@@ -44,6 +44,8 @@ pub struct Wish {
     pub takes_turns: bool,
     /// Whether it is a run that has started by itself, and is stopped unless it has its turn now.
     pub is_intruding: bool,
+    /// Whether it got no pod in its last turn. It then takes only what no other Job needs.
+    pub is_sent_back: bool,
     /// Its place in its namespace.
     pub rank: Rank,
 }
@@ -58,6 +60,7 @@ impl Wish {
             wants: JobView::in_queue(&job).map_or(0, JobView::width),
             takes_turns: false,
             is_intruding: false,
+            is_sent_back: false,
             rank: Rank {
                 is_lost: false,
                 priority,
@@ -140,6 +143,15 @@ impl Turns {
                 is_intruding,
                 ..Wish::new(name, run_of(manifest, name), way, created)
             });
+        }
+        for wish in &mut wishes {
+            // A Job that was created since then only has the same name.
+            if let Some(&(at, true)) = self.sent_back.get(&wish.name)
+                && wish.rank.created < at
+            {
+                (wish.rank.priority, wish.rank.created) = (i64::MIN, at);
+                wish.is_sent_back = true;
+            }
         }
         for manifest in all
             .iter()

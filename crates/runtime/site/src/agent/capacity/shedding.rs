@@ -22,6 +22,7 @@ use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
 use super::Capacity;
+use crate::agent::CopyKey;
 use crate::agent::power::{JobDraw, id_of};
 
 /// The time between two checks of the limit.
@@ -230,21 +231,15 @@ impl Capacity {
         (calls, stops)
     }
 
-    async fn stop(self: Arc<Self>, job: JobDraw) {
-        let Some(backend) = self.context.backend(&job.backend) else {
+    async fn stop(self: Arc<Self>, (uid, backend): CopyKey, job: String, why: &'static str) {
+        let Some(backend) = self.context.backend(&backend) else {
             return;
         };
         // A Job that has just started would otherwise start again at once, on its old reservation.
-        backend
-            .reservations
-            .lock()
-            .release(&id_of(job.uid, &job.name));
-        match backend.driver.stop_job(job.uid, &job.name, None).await {
-            Ok(()) => info!(
-                job = job.name,
-                "stopped, because the site is above its power limit"
-            ),
-            Err(error) => warn!(job = job.name, %error, "a preemptible Job could not be stopped"),
+        backend.reservations.lock().release(&id_of(uid, &job));
+        match backend.driver.stop_job(uid, &job, None).await {
+            Ok(()) => info!(job, "stopped, because {why}"),
+            Err(error) => warn!(job, %error, "a Job could not be stopped, although {why}"),
         }
     }
 
@@ -258,8 +253,16 @@ impl Capacity {
 
             let (calls, stops) = self.calls_for(limit);
             let tasks = &self.context.federation.catalog.tasks;
+            let stop = |key, job, why| {
+                tasks.spawn_once("shedding::stop", Arc::clone(&self).stop(key, job, why));
+            };
             for job in stops {
-                tasks.spawn_once("shedding::stop", Arc::clone(&self).stop(job));
+                let why = "the site is above its power limit";
+                stop((job.uid, job.backend), job.name, why);
+            }
+            for (key, job) in self.power.displaced(limit) {
+                self.send_back(&key, &job);
+                stop(key, job, "it has got no pod, and others have its watts");
             }
             for (app, call) in calls {
                 info!(%app, limit, "asked to leave, because the site is above its power limit");

@@ -72,6 +72,7 @@ impl Answer {
 }
 
 const QUEUED: Answer = Answer::Waits("its turn in the queue");
+const SENT_BACK: Answer = Answer::Waits("another turn, because it got no pod in its last one");
 const BEYOND_LIMIT: Answer = Answer::Waits("a device that the site's operator has limited");
 /// The answer to a Job that needs more of its quota than is left.
 pub(crate) const BEYOND_QUOTA: Answer = Answer::Waits("the quota of its namespace");
@@ -100,7 +101,7 @@ fn waiter(assignment: &Assignment, wish: &Wish, pods: u64) -> Waiter {
         term: assignment.epoch.term,
         needs: needs(&job).saturating_sub(&present),
         rank: wish.rank,
-        may_reserve: wish.has == 0,
+        may_reserve: wish.has == 0 && !wish.is_sent_back,
     };
     let workload = Workload {
         part_of: Some(assignment.uid),
@@ -174,7 +175,6 @@ impl Capacity {
         if !has_jobs || !Feature::Batches.is_allowed(&self.context.federation.catalog) {
             return self.forget_copy(&key_of(assignment));
         }
-        self.power.note_widths(assignment, observed);
         // A namespace fails over whatever the power limit says, but its Jobs obey that.
         let promise = backend.reservations.lock().workload(&assignment.uid);
         let promise = promise.filter(|_| !is_plain || self.power.limit().is_none());
@@ -214,6 +214,9 @@ impl Capacity {
                 over.extend(started.extract_if(.., is_over).map(|(uid, _)| uid));
             },
         );
+        self.power.note_widths(assignment, observed, || {
+            self.with_tied(assignment, |tied| tied.turns.held(assignment))
+        });
         if !over.is_empty() {
             over.iter()
                 .for_each(|uid| backend.reservations.lock().release(uid));
@@ -231,6 +234,13 @@ impl Capacity {
             key.0 != assignment.uid && tied.first.0 == assignment.app.namespace
         });
         others.map(|(_, tied)| tied.first.1).sum()
+    }
+
+    /// Puts a Job that is about to be suspended at the end of the queue.
+    pub(in crate::agent::capacity) fn send_back(&self, key: &CopyKey, job: &str) {
+        if let Some(tied) = self.turns.lock().get_mut(key) {
+            tied.turns.send_back(job, now());
+        }
     }
 
     /// Gives up the tickets of a copy.
@@ -360,7 +370,9 @@ impl Capacity {
                 false,
             );
         }
-        let answer = if self.power_objection(&workload, ticket.needs)(&[]).is_some() {
+        let answer = if wish.is_sent_back {
+            SENT_BACK
+        } else if self.power_objection(&workload, ticket.needs)(&[]).is_some() {
             Answer::Power
         } else if self.device_objection(backend, &workload, &ticket.needs)(&[]).is_some() {
             BEYOND_LIMIT

@@ -67,6 +67,14 @@ fn name_of(app: &AppKey) -> String {
         .map_or_else(|| app.to_string(), |job| format!("the {job}"))
 }
 
+/// Watts as a finding lists them. Small ones keep a decimal, so that the list adds up.
+fn rounded(watts: f64) -> f64 {
+    match watts < 10.0 {
+        true => (watts * 10.0).round().max(1.0) / 10.0,
+        false => watts.round(),
+    }
+}
+
 impl Capacity {
     /// Whether the limit applies to a workload that asks for capacity.
     pub(super) fn is_new_work(&self, workload: &Workload) -> bool {
@@ -285,7 +293,7 @@ impl Capacity {
         let shown = (limit * 10.0).round() / 10.0;
         let named = rest.iter().take(NAMED_MAX);
         let mut named =
-            Vec::from_iter(named.map(|(name, watts)| format!("{name} ({:.0} W)", watts.max(1.0))));
+            Vec::from_iter(named.map(|(name, watts)| format!("{name} ({} W)", rounded(*watts))));
         named.extend((rest.len() > NAMED_MAX).then(|| format!("{} more", rest.len() - NAMED_MAX)));
         Some((
             format!(
@@ -294,5 +302,16 @@ impl Capacity {
             ),
             "raise the limit, or ask their users to move or stop them; one without data also stays if no other site has capacity or power for it".to_owned(),
         ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn small_watts_keep_a_decimal() {
+        let shown = [0.02, 0.14, 2.04, 40.2].map(|watts| rounded(watts).to_string());
+        assert_eq!(shown, ["0.1", "0.1", "2", "40"]);
     }
 }

@@ -7,8 +7,18 @@ use serde_json::Value;
 use crate::release::{Release, empty};
 use crate::{FIRST, MACHINE, SOON};
 
+fn await_rewrite(db: &Redis) {
+    wait_for("Redis has rewritten its log", SOON, || {
+        let info = db.query("info persistence");
+        info.contains("aof_rewrite_in_progress:0").then_some(())
+    });
+}
+
 /// Removes the files of the first replica, and restarts it. Returns the status with the alarm.
-fn redis_loses_its_disk(release: &Release<'_>) -> Value {
+fn redis_loses_its_disk(release: &Release<'_>, db: &Redis) -> Value {
+    // A rewrite before the restart would restore all data from memory.
+    db.query("config set auto-aof-rewrite-percentage 0");
+    await_rewrite(db);
     let directory = release.directory("data-redis-0");
     release.is_refreshed();
     let lost = empty(release.app.net, &[directory]);
@@ -25,19 +35,16 @@ fn redis(net: &Testnet) {
 
     // The first capture after the restart may find none of the data files of the previous one.
     db.query("bgrewriteaof");
-    wait_for("Redis has rewritten its log", SOON, || {
-        let info = db.query("info persistence");
-        info.contains("aof_rewrite_in_progress:0").then_some(())
-    });
+    await_rewrite(&db);
     release.restarts();
     release.moves_to_its_standby();
     db.assert_has(&client.commits_again());
 
-    let alarm = redis_loses_its_disk(&release);
+    let alarm = redis_loses_its_disk(&release, &db);
     db.assert_has(&release.starts_from_its_standby(&alarm, &client));
     release.recovers();
 
-    redis_loses_its_disk(&release);
+    redis_loses_its_disk(&release, &db);
     refused(
         &release.user.ctl("delete app objects -n redis"),
         &["only copy of its data"],

@@ -43,8 +43,11 @@ fn follow_the_tour(reader: &mut Reader) {
     reader.sees("set -n web", &["moves from stockholm to dresden"]);
     reader.sees("get deployments,pods", &["deployment.apps/web", "objects"]);
     reader.sees("examples/array.yaml", &["job.batch/array created"]);
-    reader.sees("why job", &["Job lab/array", "of 400 done"]);
-    reader.sees("condition=complete", &["job.batch/array condition met"]);
+    reader.sees("why job", &["Job lab/array", "of 60 done"]);
+    // After a timeout, `why` tells a Job that is stuck from one that is slow.
+    let wait = reader.read_to("condition=complete");
+    let said = reader.aside(&format!("{wait} || krakectl why job array -n lab"));
+    assert!(said.contains("job.batch/array condition met"), "{said}");
 }
 
 /// The tutorial continues in the shell and the federation of the tour.

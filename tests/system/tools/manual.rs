@@ -44,9 +44,10 @@ fn follow_the_tour(reader: &mut Reader) {
     reader.sees("get deployments,pods", &["deployment.apps/web", "objects"]);
     reader.sees("examples/array.yaml", &["job.batch/array created"]);
     reader.sees("why job", &["Job lab/array", "of 60 done"]);
-    // After a timeout, `why` tells a Job that is stuck from one that is slow.
+    // The wait ends before the reader's limit, so that a failure can show the Job's progress.
     let wait = reader.read_to("condition=complete");
-    let said = reader.aside(&format!("{wait} || krakectl why job array -n lab"));
+    let explain = "krakectl why job array -n lab";
+    let said = reader.aside(&format!("timeout 170 {wait} || {{ {explain}; false; }}"));
     assert!(said.contains("job.batch/array condition met"), "{said}");
 }
 

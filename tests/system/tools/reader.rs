@@ -15,9 +15,8 @@ use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 
 const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
-/// The limit for one command or one state, enough for a loaded machine. It is above the timeouts
-/// that the pages give to commands, so that these can report their own.
-const LIMIT: Duration = Duration::from_secs(210);
+/// The limit for one command or one state, enough for a loaded machine.
+const LIMIT: Duration = Duration::from_secs(180);
 
 /// The text of a page, by its path in the repository.
 pub(crate) fn page(path: &str) -> String {

@@ -93,6 +93,8 @@ pub struct StoredApp {
     pub may_use_kept: bool,
     /// Whether the level of the federation lets it hold and freeze the capture of its standby.
     pub may_hold: bool,
+    /// Whether the level of the federation rules out nodes of the last release.
+    pub is_upgraded: bool,
     /// Its revisions, as messages name them, and when they were written. Only for a standby.
     pub written: Vec<(String, Timestamp)>,
     /// The plain Jobs and Pods whose objects show no end yet. Only during a move with data.
@@ -169,6 +171,7 @@ impl StoredApp {
             unowned: Vec::new(),
             may_use_kept: true,
             may_hold: true,
+            is_upgraded: true,
             confirmed_capture: None,
             written: Vec::new(),
             shown_running: Vec::new(),

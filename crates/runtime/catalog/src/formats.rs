@@ -163,7 +163,7 @@ mod tests {
         let third = assumed(3, json!({}));
         assert!(third.is_superset(&second) && third.contains(LOST_DATA));
         assert!(third.iter().all(|format| READS.contains(&&**format)));
-        // Levels 4 and 5 have added no format.
+        // Levels 4 to 6 have added no format.
         assert_eq!(assumed(crate::level::NEWEST, json!({})).len(), READS.len());
         // A node that has started knows better.
         assert_eq!(assumed(3, json!({"reads": [HOME]})).len(), 1);

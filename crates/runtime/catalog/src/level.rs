@@ -114,6 +114,9 @@ features! {
     /// Pods and operators' kinds that are placed like Jobs, constraints of one Job, Jobs that are
     /// wider than their quota, and the queue for overlapping runs of CronJobs.
     Work = 5,
+    /// Everything that nodes of the last release would drop or misread. New features share this
+    /// gate.
+    Unreleased = 6,
 }
 
 impl Feature {

@@ -74,6 +74,7 @@ impl Loaded {
         self.app.unowned = volumes::unowned(catalog, &app.namespace);
         self.app.may_use_kept = Feature::KeptStandby.is_allowed(catalog);
         self.app.may_hold = Feature::HeldCaptures.is_allowed(catalog);
+        self.app.is_upgraded = Feature::Unreleased.is_allowed(catalog);
         self.app.may_wait = Feature::WaitingJobs.is_allowed(catalog);
         self.app.may_queue = Feature::Batches.is_allowed(catalog);
         // Older sites call an operator's Job ready while it runs, which would look like its end.

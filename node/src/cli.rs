@@ -491,7 +491,7 @@ pub fn main() -> ExitCode {
 
 /// The exit code, as in krakectl: 9 for an invalid configuration, 1 for everything else.
 fn exit_code(error: &anyhow::Error) -> ExitCode {
-    if error.is::<ConfigError>() {
+    if error.is::<ConfigError>() || error.is::<gateway::Unfit>() {
         ExitCode::from(krake_config::EXIT_INVALID)
     } else {
         ExitCode::FAILURE

@@ -102,3 +102,36 @@ fn a_node_reloads_its_metrics_after_a_hangup_and_stops_in_order() {
     assert!(node.process.wait().unwrap().success());
     assert!(!data.join("api.sock").exists(), "its socket is left behind");
 }
+
+/// systemd would stop the running gateway together with a main process that fails.
+#[test]
+fn a_gateway_becomes_the_main_process_only_when_it_has_read_its_files() {
+    let directory = tempfile::tempdir().unwrap();
+    let (data, notify) = (
+        directory.path().join("data"),
+        directory.path().join("notify"),
+    );
+    let systemd = UnixDatagram::bind(&notify).unwrap();
+    let key = data.join("gateways/default/key.pem");
+    // Not even root can read a directory as a file.
+    std::fs::create_dir_all(&key).unwrap();
+    let mut command = krake_node("gateway", &data);
+    command.args(["--gateway.listen", "[\"127.0.0.1:0\"]"]);
+    command.env("NOTIFY_SOCKET", notify);
+    let failed = command.output().unwrap();
+    let said = String::from_utf8_lossy(&failed.stderr);
+    assert!(said.contains("cannot read the key"), "{said}");
+    systemd.set_nonblocking(true).unwrap();
+    let told = systemd.recv(&mut [0; 64]).map_err(|error| error.kind());
+    assert_eq!(told, Err(std::io::ErrorKind::WouldBlock));
+
+    std::fs::remove_dir(&key).unwrap();
+    systemd.set_nonblocking(false).unwrap();
+    systemd.set_read_timeout(Some(LIMIT)).unwrap();
+    let gateway = Running {
+        process: command.stderr(Stdio::null()).spawn().unwrap(),
+        log: channel().1,
+        systemd,
+    };
+    gateway.tells_systemd(&format!("MAINPID={}", gateway.process.id()));
+}

@@ -32,8 +32,13 @@ systemctl daemon-reload || true
 hand_over() {
   [ "$1" = krake-gateway.service ] && systemctl is-active --quiet "$1" &&
     { [ ! -x /usr/sbin/policy-rc.d ] || /usr/sbin/policy-rc.d "$1" try-restart; } || return 1
-  # Its failure is only a note, because the plain restart follows.
-  krake-node gateway --restart 2>&1 || { echo "restarting $1 with systemctl instead" && false; }
+  krake-node gateway --restart 2>&1 && return
+  # With this exit code no new gateway can start, so a plain restart would close all ports.
+  if [ $? = 9 ]; then
+    echo "$1 still runs its old version: fix the cause, then run 'krake-node gateway --restart'" >&2
+    return 0
+  fi
+  echo "restarting $1 with systemctl instead" && false
 }
 
 # One after the other, so that the new gateway gets its routes at once.

@@ -16,7 +16,7 @@ use serde_json::Value;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
 
-pub use self::restart::restart;
+pub use self::restart::{Unfit, restart};
 use crate::{open_files, systemd};
 
 /// How long the node may take to answer. It holds a poll for two seconds.
@@ -197,9 +197,11 @@ pub async fn run(config: &Config) -> anyhow::Result<()> {
         signal(SignalKind::user_defined2())?,
     );
     let node = Node::of(config)?;
-    // A predecessor without connections ends at once, and systemd would then stop the service.
-    systemd::notify(&format!("MAINPID={}", std::process::id()));
-    let gateway = Gateway::start(own, &node.directory(config), open_files::raise())?;
+    // systemd stops the whole service when its main process ends. That must be neither a
+    // predecessor without connections, which ends at once, nor a gateway that cannot read its files.
+    let become_main = || systemd::notify(&format!("MAINPID={}", std::process::id()));
+    let directory = node.directory(config);
+    let gateway = Gateway::take_over(own, &directory, open_files::raise(), become_main)?;
     info!(backend = node.backend, "the gateway runs");
     let successors = async {
         while renew.recv().await.is_some() {

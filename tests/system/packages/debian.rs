@@ -219,6 +219,10 @@ fn an_upgrade_keeps_the_ports_of_the_gateway_open() {
     assert_eq!(calls, "daemon-reload\ntry-restart krake-node.service\n");
     let said = root.run("! krake-node gateway --restart 2>&1");
     assert!(said.contains("nothing was restarted"), "{said}");
+    // No new gateway could start with this configuration, so the package does not try.
+    root.run(r#"echo 'token_file = "/missing"' >>/etc/krake/node.toml"#);
+    let calls = root.calls_of(INSTALL);
+    assert_eq!(calls, "daemon-reload\ntry-restart krake-node.service\n");
 }
 
 #[test]

@@ -145,6 +145,20 @@ impl Gateway {
     /// # Errors
     /// When the directory or a file of the configuration cannot be used, or a port is taken.
     pub fn start(config: Config, directory: &Path, open_files: usize) -> anyhow::Result<Arc<Self>> {
+        Self::take_over(config, directory, open_files, || ())
+    }
+
+    /// The same for a gateway that may succeed another. It calls `commit` when it has read all of
+    /// its files, and before its predecessor gives up the ports.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub fn take_over(
+        config: Config,
+        directory: &Path,
+        open_files: usize,
+        commit: impl FnOnce(),
+    ) -> anyhow::Result<Arc<Self>> {
         let keys = Keys::load_or_create(directory)?;
         let file = directory.join(STATE_FILE);
         let mut stored: Stored = std::fs::read(&file).map_or_else(|_| Stored::default(), |bytes| {
@@ -190,6 +204,7 @@ impl Gateway {
             stop: CancellationToken::new(),
             ended: CancellationToken::new(),
         });
+        commit();
         let opened = gateway.inherited.during(directory, || {
             gateway.install(stored.routes);
             gateway.listen()

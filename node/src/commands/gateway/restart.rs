@@ -27,6 +27,18 @@ const PLAIN_RESTART: &str =
 
 const START: &str = "start `krake-node gateway` now, unless a supervisor does";
 
+/// Says that no new gateway can start. The old one goes on, and a plain restart would end it.
+#[derive(Debug)]
+pub struct Unfit(anyhow::Error);
+
+impl std::fmt::Display for Unfit {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{:#}", self.0)
+    }
+}
+
+impl std::error::Error for Unfit {}
+
 fn about(pid: Pid, file: &str) -> String {
     let bytes = std::fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default();
     String::from_utf8_lossy(&bytes).into_owned()
@@ -107,26 +119,33 @@ fn retire(handover: &mut Handover, pid: Pid) {
 /// # Errors
 /// When its ports cannot be held, which leaves it running, or no new gateway starts.
 pub fn restart(config: &Config, say: impl Fn(&str)) -> anyhow::Result<()> {
-    let (own, directory) = (section(config)?, Node::of(config)?.directory(config));
+    let own = section(config)?;
+    let directory = Node::of(config).map_err(Unfit)?.directory(config);
     open_files::raise();
-    let mut handover = Handover::begin(&directory, &own)?;
+    let mut handover = Handover::begin(&directory, &own).map_err(Unfit)?;
     let pid = hold(&mut handover)?;
     let groups = about(pid, "cgroup");
     let unit = service(&groups);
+    let no_drain = (own.drain_time().is_zero()).then_some("`gateway.drain_time` is 0");
+    let mut has_successor = false;
     let obstacle = if !can_retire(&about(pid, "status")) {
         Some("the running gateway is too old to keep them")
-    } else if own.drain_time().is_zero() {
-        Some("`gateway.drain_time` is 0")
     } else if unit.is_some() && !about(pid, "environ").contains("NOTIFY_SOCKET=") {
         Some("the gateway was started without `NotifyAccess=all` in its unit")
     } else if let Some(unit) = unit {
+        // Only the new process can tell whether its user may read its files.
         say(&format!("starting a new process in {unit}"));
         kill(pid, Signal::SIGUSR2).with_context(|| format!("cannot signal process {pid}"))?;
+        has_successor = handover.await_successor(PATIENCE)?;
         ensure!(
-            handover.await_successor(PATIENCE)?,
-            "no new gateway has started, and the old one goes on; `journalctl -u {unit}` says why"
+            has_successor,
+            Unfit(anyhow!(
+                "no new gateway has started, and the old one goes on; `journalctl -u {unit}` says why"
+            ))
         );
-        None
+        no_drain
+    } else if no_drain.is_some() {
+        no_drain
     } else {
         say(&format!(
             "{START}; process {pid} goes on for {SUCCESSOR_TIME:?}"
@@ -139,6 +158,7 @@ pub fn restart(config: &Config, say: impl Fn(&str)) -> anyhow::Result<()> {
     }
     match (obstacle, unit) {
         (None, _) => retire(&mut handover, pid),
+        (Some(_), _) if has_successor => terminate(pid)?,
         (Some(_), Some(unit)) => {
             say(&format!("restarting {unit}; new connections wait"));
             let mut command = Command::new("systemctl");

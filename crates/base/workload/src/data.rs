@@ -3,14 +3,14 @@
 pub mod copying;
 pub mod deletion;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use krake_model::Viewed as _;
 use krake_model::application::FailoverMode;
 use krake_model::transfer::DataMigration;
 use serde_json::Value;
 
-use crate::jobs::{JobView, has_end};
+use crate::jobs::{JobKind, JobView, has_end};
 use crate::needs::{has_data, kind_of};
 use crate::pods::spec_in;
 use crate::shipped::is_shipped;
@@ -28,6 +28,8 @@ pub struct Claims {
     pub declared: BTreeSet<String>,
     /// The names of the claims of StatefulSets, without the number of the pod.
     pub templates: BTreeSet<String>,
+    /// The claims that JobSets create, and whether each outlasts its JobSet.
+    pub of_job_sets: BTreeMap<String, bool>,
     /// The claims that pods mount, and that no manifest creates.
     pub named: BTreeSet<String>,
     /// Custom objects, as `Kind/name`. Their operators may create claims.
@@ -80,7 +82,7 @@ pub fn guards_data(app: &Value) -> bool {
 /// Whether a spec with this `migration.enabled` and `failover.mode` lets an application leave its
 /// volumes behind.
 pub fn allows_empty_volumes(migrates: Option<bool>, mode: Option<FailoverMode>) -> bool {
-    migrates == Some(true) || mode.is_some_and(|mode| mode != FailoverMode::Never)
+    migrates == Some(true) || mode == Some(FailoverMode::Prompt)
 }
 
 /// Whether `claim` is `template` with the number of a pod behind it.
@@ -97,6 +99,19 @@ pub fn templates_of(set: &Value) -> impl Iterator<Item = String> {
         let template = template.view().name();
         // No valid name is longer, and each template gets a copy.
         format!("{template}-{name:.253}-")
+    })
+}
+
+/// The claims that a JobSet creates from its `volumeClaimPolicies`, and whether each outlasts it.
+pub fn of_job_set(manifest: &Value) -> impl Iterator<Item = (String, bool)> {
+    let policies = list(&manifest["spec"], "volumeClaimPolicies").iter();
+    let policies = policies.filter(|_| JobKind::JobSet.is(manifest));
+    policies.flat_map(move |policy| {
+        let is_retained = policy["retentionPolicy"]["whenDeleted"] == "Retain";
+        list(policy, "templates").iter().map(move |template| {
+            let (template, name) = (template.view().name(), manifest.view().name());
+            (format!("{template}-{name:.253}"), is_retained)
+        })
     })
 }
 
@@ -139,6 +154,7 @@ impl Claims {
                 }
                 _ => {}
             }
+            claims.of_job_sets.extend(of_job_set(manifest));
             let mounted = spec_in(manifest)
                 .into_iter()
                 .flat_map(|(_, pod)| mounted_by(pod));
@@ -164,13 +180,19 @@ impl Claims {
     /// Whether the manifests show that the application has data.
     pub fn has_data(&self) -> bool {
         let all = [&self.declared, &self.templates, &self.named, &self.machines];
-        all.iter().any(|names| !names.is_empty())
+        all.iter().any(|names| !names.is_empty()) || !self.of_job_sets.is_empty()
+    }
+
+    /// Whether a claim goes with its JobSet, so that the next JobSet of that name starts on a new one.
+    pub fn is_always_new(&self, claim: &str) -> bool {
+        self.of_job_sets.get(claim) == Some(&false)
     }
 
     /// Whether the manifests would create a claim of this name. `source` is the object that
     /// created it before, as `Kind/name`.
     pub fn creates(&self, claim: &str, source: &str) -> bool {
         self.declared.contains(claim)
+            || self.of_job_sets.contains_key(claim)
             || self.custom.contains(source)
             || self.machines.iter().any(|title| {
                 // KubeVirt has one object for each replica.
@@ -236,8 +258,9 @@ mod tests {
             (json!({"failover": {"mode": "never"}}), Fate::Waits),
             (json!({"migration": {"enabled": true}}), Fate::StartsEmpty),
             (json!({"failover": {"mode": "prompt"}}), Fate::StartsEmpty),
+            (json!({"failover": {"mode": "exclusive"}}), Fate::Waits),
             (
-                json!({"failover": {"mode": "exclusive"}}),
+                json!({"failover": {"mode": "exclusive"}, "migration": {"enabled": true}}),
                 Fate::StartsEmpty,
             ),
             (
@@ -256,6 +279,26 @@ mod tests {
             assert_eq!(fate_at(&app, "oslo"), Some(fate), "{app}");
             assert_eq!(fate_at(&app, "lund"), None);
         }
+    }
+
+    #[test]
+    fn the_claims_of_a_job_set_are_data_that_cannot_be_copied() {
+        let templates = |name: &str| json!([{"metadata": {"name": name}}]);
+        let set = json!({"apiVersion": JobKind::JobSet.api_version(), "kind": "JobSet",
+            "metadata": {"name": "train"},
+            "spec": {"volumeClaimPolicies": [{"templates": templates("scratch")},
+                {"templates": templates("model"), "retentionPolicy": {"whenDeleted": "Retain"}}]}});
+        let claims = Claims::of(std::slice::from_ref(&set));
+        assert!(claims.has_data() && claims.creates("model-train", ""));
+        assert!(claims.is_always_new("scratch-train") && !claims.is_always_new("model-train"));
+        let why = copying::obstacle_in(&set).unwrap();
+        assert!(
+            why.starts_with("the claim scratch-train cannot be copied"),
+            "{why}"
+        );
+        let data = deletion::data_of(&json!({"spec": {"source": {"manifests": [set]}}}));
+        let data = Vec::from_iter(data.iter().map(|one| (&*one.name, one.outlasts)));
+        assert_eq!(data, [("model-train", true), ("scratch-train", false)]);
     }
 
     #[test]

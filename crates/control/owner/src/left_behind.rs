@@ -22,7 +22,8 @@ use crate::volumes::{namesakes, prefer, refuse};
 fn is_uninstalled(app: &StoredApp, kept: &VolumeSpec) -> bool {
     let keeping = &kept.volume.keeping;
     let is_own = keeping.uid == app.uid && keeping.reason == KeptReason::Removed;
-    kept.volume.bound && (is_own || app.is_composed && keeping.is_left_to(app.uid))
+    let is_expected = kept.volume.bound && !app.outline.claims.is_always_new(&keeping.claim);
+    is_expected && (is_own || app.is_composed && keeping.is_left_to(app.uid))
 }
 
 /// Whether a namespace has no workload. Helm leaves objects behind, such as a Secret with the

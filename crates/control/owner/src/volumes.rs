@@ -3,7 +3,7 @@
 //!
 //! Each rule adds a reason against sites to the problem, so `krakectl why` shows it.
 
-use krake_model::application::{CopyRole, Pin, PinVolumes};
+use krake_model::application::{CopyRole, FailoverMode, Pin, PinVolumes};
 use krake_model::assignment::Assigned;
 use krake_model::command::Action;
 use krake_model::decision::{Basis, Target};
@@ -149,6 +149,13 @@ pub(crate) fn newest_data<'a>(app: &'a StoredApp, memory: &Memory) -> Option<&'a
     data_at(app).or(app.active().map(|copy| &copy.target).filter(has_data))
 }
 
+/// Whether the application waits for a lost site because of its data, although its failover mode
+/// may be `exclusive`. That mode is about running twice, and gives up no data.
+pub(crate) fn waits_with_data(app: &StoredApp) -> bool {
+    let is_exclusive = app.policy.failover_mode == FailoverMode::Exclusive;
+    app.policy.data.guards() || is_exclusive && app.needs.has_data && !app.allows_empty_volumes
+}
+
 /// Where the application has machines with data. Only its user's word starts them elsewhere.
 fn machines_at<'a>(app: &'a StoredApp, memory: &Memory) -> Option<&'a Target> {
     newest_data(app, memory).filter(|_| app.keeps_machines())
@@ -247,7 +254,8 @@ pub fn restrict(app: &StoredApp, memory: &Memory, problem: &mut Problem) {
             .then(|| format!("it has not removed the deleted application {name} yet"))
     });
     let machines = machines_at(app, memory);
-    let guarded = newest_data(app, memory).filter(|_| transfers::is_guarded(app));
+    let is_guarded = transfers::is_guarded(app) || waits_with_data(app);
+    let guarded = newest_data(app, memory).filter(|_| is_guarded);
     let leaving = departed::leaving_with_data(app, memory, problem);
     if let Some(data) = machines
         .or(leaving)

@@ -9,6 +9,7 @@ use krake_driver::{BackendError, Claim, Workload};
 use krake_model::keys::{DATA_ANNOTATION, KEPT_LABEL, REUSED_ANNOTATION, TRANSFER};
 use krake_model::{AppKey, AppUid};
 use krake_workload::data::{CLAIM, HELM_POLICY, is_numbered, mounted_by, templates_of};
+use krake_workload::jobs::JobKind;
 use krake_workload::{is_custom, title};
 use kube::ResourceExt as _;
 use kube::api::{Api, DynamicObject, ListParams};
@@ -60,6 +61,18 @@ fn has_custom(ledger: &Ledger) -> bool {
         .objects
         .iter()
         .any(|object| is_custom(&object.api_version))
+}
+
+/// How a claim belongs to a JobSet of an application. One that outlasts its JobSet has no owner.
+fn of_job_set(ledger: &Ledger, claim: &DynamicObject) -> Option<Relation> {
+    let name = claim.labels().get("jobset.sigs.k8s.io/jobset-name")?;
+    let is_it = |one: &ObjectRef| {
+        JobKind::named(&one.api_version, &one.kind) == Some(JobKind::JobSet) && one.name == *name
+    };
+    let outlasts = claim.owner_references().is_empty();
+    let relation = Relation::Created(JobKind::JobSet.title(name), outlasts);
+    let is_created = claim.name_any().ends_with(&format!("-{name}"));
+    (is_created && ledger.objects.iter().any(is_it)).then_some(relation)
 }
 
 impl Inner {
@@ -311,6 +324,8 @@ impl Inner {
                 ))
             } else if let Some((_, relation)) = template {
                 Some(relation.clone())
+            } else if let Some(relation) = of_job_set(ledger, claim) {
+                Some(relation)
             } else if !has_custom
                 || claim
                     .owner_references()

@@ -6,7 +6,7 @@ use krake_model::application::FailoverMode;
 use krake_model::keys::WITH_NAMESPACE;
 use krake_model::{AppView, Resources, Viewed as _};
 use krake_workload::custom::{group_of, is_optional, qualified_kind};
-use krake_workload::data::{is_local, mounted_by};
+use krake_workload::data::{is_local, mounted_by, of_job_set};
 use krake_workload::hooks::HOOK;
 use krake_workload::jobs::JobKind;
 use krake_workload::jobs::JobSettings;
@@ -59,6 +59,8 @@ pub fn first(job: &Value) -> Placed {
         stays(Tie::Cluster, "")
     } else if let Some(claim) = pods().flat_map(mounted_by).next() {
         stays(Tie::Claim, claim)
+    } else if let Some((claim, _)) = of_job_set(job).next() {
+        stays(Tie::Claim, &claim)
     } else if let Some(volume) = pods()
         .flat_map(|pod| list(pod, "volumes"))
         .find(|one| is_local(one))

@@ -84,6 +84,10 @@ fn a_job_stays_for_its_own_content() {
         )),
         "claim data"
     );
+    let set = json!({"apiVersion": "jobset.x-k8s.io/v1alpha2", "kind": "JobSet",
+        "metadata": {"name": "a"},
+        "spec": {"volumeClaimPolicies": [{"templates": [{"metadata": {"name": "model"}}]}]}});
+    assert_eq!(first(&set).to_string(), "claim model-a");
     assert_eq!(note(volume("nfs", json!({}))), "storage v");
     assert_eq!(note(volume("emptyDir", json!({}))), "undecided");
     assert_eq!(note(json!({"nodeName": "n1"})), "node");

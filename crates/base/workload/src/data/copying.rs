@@ -26,6 +26,12 @@ pub fn obstacle_in(manifest: &Value) -> Option<String> {
             title(manifest)
         ));
     }
+    if let Some((claim, _)) = super::of_job_set(manifest).next() {
+        return Some(format!(
+            "the claim {} cannot be copied: only the operator of its JobSet can create it",
+            claim.escape_debug()
+        ));
+    }
     let mut claims = claims_in(manifest).iter();
     let claim = claims.find(|claim| claim["spec"]["volumeMode"] == "Block")?;
     Some(format!(

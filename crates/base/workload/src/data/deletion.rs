@@ -8,7 +8,7 @@ use krake_model::keys::KEEP_VOLUMES;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::{CLAIM, Claims, HELM_POLICY, is_numbered, templates_of};
+use super::{CLAIM, Claims, HELM_POLICY, is_numbered, of_job_set, templates_of};
 use crate::{list, machines};
 
 /// Where data is.
@@ -74,6 +74,7 @@ fn add_claims(claims: &mut BTreeMap<String, bool>, manifest: &Value) {
     {
         claims.insert(name.to_owned(), is_kept_by_helm(manifest));
     }
+    claims.extend(of_job_set(manifest));
     let spec = &manifest["spec"];
     if manifest["apiVersion"] != "apps/v1" || manifest["kind"] != "StatefulSet" {
         return;

@@ -39,7 +39,7 @@ enum Failover {
     /// name for this mode is `immediate`.
     #[value(alias = "immediate")]
     Prompt,
-    /// Start elsewhere when the old copy has certainly stopped.
+    /// Start elsewhere when the old copy has certainly stopped. With volumes, wait for the site.
     Exclusive,
     /// Wait for the site.
     Never,
@@ -75,7 +75,8 @@ pub struct Settings {
     /// Copy volumes that cannot be mounted twice after the stop; it is down for the whole copy
     #[arg(long)]
     copy_after_stop: bool,
-    /// What happens when its site is lost [default: prompt; with volumes, never]
+    /// What happens when its site is lost. With `prompt`, volumes start empty [default: prompt;
+    /// with volumes, never]
     #[arg(long, value_enum, value_name = "MODE")]
     failover: Option<Failover>,
     /// Start from the standby when the site has been silent for this long; needs --failover

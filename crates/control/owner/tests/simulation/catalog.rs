@@ -77,7 +77,11 @@ impl App {
                 true,
                 json!({"migration": {"enabled": true}, "failover": {"mode": "prompt"}}),
             ),
-            ("db", true, json!({"failover": {"mode": "exclusive"}})),
+            (
+                "db",
+                true,
+                json!({"migration": {"enabled": true}, "failover": {"mode": "exclusive"}}),
+            ),
         ];
         let app =
             |((name, has_claim, spec), number)| Self::new(name, has_claim, spec, number, mistake);

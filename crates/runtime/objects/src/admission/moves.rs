@@ -372,7 +372,6 @@ fn empty_restart(spec: &ApplicationSpec) -> Option<&'static str> {
         _ if spec.guards_data() => None,
         _ if migrates => Some("spec.migration.enabled: true"),
         Some(FailoverMode::Prompt) => Some("spec.failover.mode: prompt"),
-        Some(FailoverMode::Exclusive) => Some("spec.failover.mode: exclusive"),
-        Some(FailoverMode::Never) | None => None,
+        Some(FailoverMode::Never | FailoverMode::Exclusive) | None => None,
     }
 }

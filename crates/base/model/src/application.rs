@@ -381,6 +381,9 @@ pub struct FailoverSpec {
     /// about 2 × `detectAfter` + `terminationGracePeriodSeconds` + 12 s, and also moves stop the
     /// old copy first.
     ///
+    /// An application that has data restarts with empty volumes if you set `prompt`. With
+    /// `exclusive` it waits for its site, unless `migration.enabled` is `true`.
+    ///
     /// Default: `prompt`. For an application that has data, which would stay behind, it is `never`
     /// unless `migration.enabled` is `true`.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -14,7 +14,7 @@ use crate::migration::{Handover, handover};
 use crate::placement::plan_placement;
 use crate::plan::LOST_CHECK_MS;
 use crate::revisions;
-use crate::volumes::is_sent_away;
+use crate::volumes::{is_sent_away, waits_with_data};
 use crate::world::{Liveness, World};
 use crate::{Memory, Step, StoredApp, batch};
 
@@ -73,9 +73,7 @@ pub(crate) fn needs_decision(
     let stays = match app.policy.failover_mode {
         FailoverMode::Prompt => false,
         FailoverMode::Never => (is_away || waits) && !is_sent_away(app),
-        FailoverMode::Exclusive => {
-            waits || (is_away && app.policy.data.guards() && !is_sent_away(app))
-        }
+        FailoverMode::Exclusive => waits || (is_away && waits_with_data(app) && !is_sent_away(app)),
     };
     match state {
         // It may still run there, and must not run twice.

@@ -462,7 +462,7 @@ fn waiting(app: &StoredApp, now: Timestamp) -> String {
     }
     match app.policy.failover_mode {
         _ if app.order.as_ref().is_some_and(|order| order.is_pinned) => return String::new(),
-        _ if app.policy.data.guards() => {
+        _ if crate::volumes::waits_with_data(app) => {
             return format!(
                 "; the application waits for it: {}",
                 departed::way_out(app, "SITE", Some(now))

@@ -47,7 +47,8 @@ pub(crate) fn awaited<'a>(app: &'a StoredApp, world: &dyn World) -> Option<&'a T
 /// without any. With `now`, the text has the age of each other copy.
 pub(crate) fn way_out(app: &StoredApp, site: &str, now: Option<Timestamp>) -> String {
     if app.order.is_some() {
-        return format!("{} gives up that data", app.app.command(Action::FailOver));
+        let fail_over = app.app.command(Action::FailOver);
+        return format!("{fail_over} starts that copy at another site with empty volumes");
     }
     let mut ways = ways_back(app, now);
     ways.push(format!(
@@ -95,7 +96,46 @@ mod tests {
     use krake_model::assignment::ReportedState;
     use serde_json::json;
 
-    use crate::testing::{abandon_for, condition, node, with_data};
+    use crate::testing::{Play, abandon_for, condition, node, volume, with_data};
+
+    #[test]
+    fn an_exclusive_app_with_data_waits_for_its_site_unless_it_may_start_empty() {
+        for (is_declared, may_move) in [(true, false), (false, false), (true, true), (false, true)]
+        {
+            let mut spec = json!({"failover": {"mode": "exclusive"}});
+            if is_declared {
+                spec["source"] = volume();
+            }
+            if may_move {
+                spec["migration"] = json!({"enabled": true});
+            }
+            let mut play = Play::with(&[20.0, 300.0], spec);
+            play.settle();
+            let report = play.report(1, ReportedState::Ready);
+            (report.namespace, report.claims) = (Some("shop".into()), ["data".to_owned()].into());
+            play.show();
+            play.world.lost.insert(node(1));
+            for _ in 0..3 {
+                play.pass(600_000);
+                play.show();
+            }
+            let active = &play.app.active().unwrap().target.site;
+            assert_eq!(active, if may_move { "site2" } else { "site1" });
+            if !may_move {
+                let said = json!(play.app.status.conditions).to_string();
+                assert!(
+                    said.contains("--abandon-data` starts it with empty volumes"),
+                    "{said}"
+                );
+                abandon_for(&mut play, "site2");
+                for _ in 0..3 {
+                    play.pass(600_000);
+                    play.show();
+                }
+                assert_eq!(play.app.active().unwrap().target.site, "site2");
+            }
+        }
+    }
 
     #[test]
     fn an_app_with_data_outlasts_its_site_until_its_user_abandons_the_data() {

@@ -7,6 +7,7 @@ mod continuity;
 mod database;
 mod gateways;
 mod handover;
+mod maintenance;
 mod movers;
 mod recovery;
 mod release;

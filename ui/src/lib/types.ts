@@ -911,7 +911,10 @@ export interface StandbyStatus {
   bytes: number;
   /** It has every write before this time. Absent until the first refresh has ended. */
   capturedAt?: Timestamp;
-  /** Whether one of these waits follows a crash. */
+  /**
+   * Whether one of these waits follows a crash, or a Job that wrote while the pods were not
+   * ready.
+   */
   hasCrashed?: boolean;
   /** The ids with which `krakectl confirm` ends the wait for proven data. */
   holds?: string[];
@@ -921,6 +924,11 @@ export interface StandbyStatus {
   isKept?: boolean;
   /** Whether the image of the sending mover is too old to notice an emptied volume. */
   isUnguarded?: boolean;
+  /**
+   * Whether its data was captured without proof, and the pods have not stayed ready since. It
+   * may then have the same damage as their volumes.
+   */
+  isUnproven?: boolean;
   /** How long the last pause of the pods took. Absent if no refresh has needed one. */
   lastPauseMillis?: number;
   /** The Jobs and revisions that came after `capturedAt`, with their times. */

@@ -145,7 +145,8 @@ pub struct Doubt {
 pub enum Evidence {
     /// A container is new, or has just become unready.
     Started,
-    /// A container has crashed, and may recover. The doubt outlasts its pod.
+    /// A container has crashed, and may recover. Or a Job has written the data while the container
+    /// was not ready. The doubt outlasts their pods.
     Crashed,
     /// It has not recovered.
     Failing,
@@ -431,9 +432,14 @@ pub struct StandbyStatus {
     /// The ids with which `krakectl confirm` ends the wait for proven data.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub holds: Vec<String>,
-    /// Whether one of these waits follows a crash.
+    /// Whether one of these waits follows a crash, or a Job that wrote while the pods were not
+    /// ready.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_crashed: bool,
+    /// Whether its data was captured without proof, and the pods have not stayed ready since. It
+    /// may then have the same damage as their volumes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unproven: bool,
     /// How much the first capture of its successor has sent so far.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub successor_bytes: Option<u64>,

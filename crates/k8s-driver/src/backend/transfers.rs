@@ -27,6 +27,7 @@ use self::round::Round;
 use super::{Inner, KubernetesBackend};
 use crate::cluster::{call, call_unless};
 use crate::movers::pods::{mover_name, side_of};
+use crate::movers::proof::Proofs;
 use crate::movers::snapshots::Refreshes;
 use crate::movers::{Note, busy, refused};
 
@@ -86,6 +87,7 @@ struct Active {
     may_have_snapshots: bool,
     /// The last doubt about the data. The owner stores only a crash, and that only after a while.
     doubt: Option<Doubt>,
+    proofs: Proofs,
     /// The UIDs of its claims whose directory no other volume has.
     separate: Vec<String>,
 }
@@ -108,6 +110,7 @@ impl Moving {
             refreshes: Refreshes::default(),
             may_have_snapshots: true,
             doubt: None,
+            proofs: Proofs::new(),
             separate: Vec::new(),
         });
         active.note.epoch = active.note.epoch.max(note.epoch);

@@ -45,6 +45,12 @@ impl Crashes {
     fn are_reported(&self) -> bool {
         self.ordered_at >= self.changed_at.map(|at| at + REPORT_TIME)
     }
+
+    /// Whether a Job that starts on the volumes would be noticed. Without a running pod to pause,
+    /// only the site's node can tell.
+    fn is_watched(&self, has_sidecars: bool, now: Instant) -> bool {
+        has_sidecars || self.ordered_at.is_some_and(|at| now < at + REPORT_TIME)
+    }
 }
 
 /// Asks the sidecars which containers run.
@@ -59,12 +65,24 @@ pub(crate) fn look(shared: &Shared, order: &Order) {
 /// Whether the verdict in the last order is recent enough to replace a capture. A snapshot is older
 /// than the first order of its sender.
 pub(crate) fn is_judged(shared: &Shared, order: &Order) -> bool {
-    order.proof.is_none() || order.snapshot.is_some() || shared.lock().crashes.are_reported()
+    let crashes = &shared.lock().crashes;
+    order.proof.is_none()
+        || order.snapshot.is_some()
+        || crashes.are_reported() && crashes.is_watched(!order.sidecars.is_empty(), Instant::now())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_volumes_of_a_stopped_workload_are_captured_only_while_orders_arrive() {
+        let (mut crashes, begun) = (Crashes::default(), Instant::now());
+        crashes.note_order(begun);
+        assert!(crashes.is_watched(false, begun + REPORT_TIME / 2));
+        assert!(!crashes.is_watched(false, begun + REPORT_TIME));
+        assert!(crashes.is_watched(true, begun + REPORT_TIME));
+    }
 
     #[test]
     fn only_an_order_long_after_a_change_knows_of_it() {

@@ -76,7 +76,7 @@ pub(crate) fn of_transfers(app: &Value) -> Vec<Finding> {
                 match captured.map(|at| at.to_seconds_string()).filter(|_| app["status"]["phase"] == "Lost") {
                     Some(at) => format!("wait for its site, or start with the data from {at}: {use_standby}"),
                     None if has_reason(Reason::NoStandby) => "a loss of its site would cost all of its data. Add a site that fits, or open a cordoned or drained one with `krakectl site uncordon SITE`: see docs/databases.md".to_owned(),
-                    None if app.app_view().has_crashed() => format!("the standby may be the only intact copy. If the data is damaged, restore it: {use_standby}"),
+                    None if standby_of(app).is_some_and(|one| one.has_crashed && !one.is_unproven) => format!("the standby may be the only intact copy. If the data is damaged, restore it: {use_standby}"),
                     None => "a loss of its site may cost more than standby.maxLoss: see docs/databases.md".to_owned(),
                 },
             );

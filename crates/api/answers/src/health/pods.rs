@@ -187,7 +187,7 @@ impl<'a> Rules<'a> {
             .status
             .standby
             .as_ref()
-            .filter(|one| !one.holds.is_empty());
+            .filter(|one| !one.holds.is_empty() && !one.is_unproven);
         if let Some(at) = held.and_then(|one| one.captured_at) {
             step += &format!(
                 ". If its data is damaged, {} restores that of {}",

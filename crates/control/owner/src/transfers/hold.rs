@@ -4,12 +4,19 @@
 //! crash, the owner stores that doubt as an alarm, so that it outlasts the pod, the node and a
 //! move.
 
+use krake_model::Timestamp;
 use krake_model::command::Action;
+use krake_model::condition::ConditionType;
+use krake_model::continuity::Unready;
+use krake_model::jobs::JobKind;
 use krake_model::transfer::{Alarm, Doubt, Evidence, Stage, Transfer};
 
 use super::alarm::loss_id;
 use super::standby::captured_at;
 use crate::{Memory, StoredApp};
+
+/// For so long the pods have to be ready, before a capture that was taken without proof has one.
+const READY_MILLIS: u64 = 30_000;
 
 /// A standby whose refreshes wait.
 pub(super) struct Hold<'a> {
@@ -94,13 +101,49 @@ pub(super) fn all<'a>(app: &'a StoredApp, memory: &'a Memory) -> impl Iterator<I
     transfers.filter_map(|one| of(app, memory, one))
 }
 
+/// Whether the pods with volumes have been ready for a while, and nothing speaks against their
+/// data. Other objects of the application may stay unready, so the captures tell that time, too:
+/// a start since the last one would hold it.
+fn is_proven(app: &StoredApp, memory: &Memory, standby: &Transfer, now: Timestamp) -> bool {
+    let ready = app.status.condition(&ConditionType::Ready);
+    let ready_at = ready.filter(|one| one.status == "True").and_then(|one| {
+        serde_json::from_value::<Timestamp>(one.last_transition_time.as_str().into()).ok()
+    });
+    let shown = app.status.standby.iter().find(|one| one.id == standby.id);
+    let before = shown.and_then(|one| one.captured_at);
+    let is_refreshed = before.is_some() && captured_at(app, memory, standby) > before;
+    let is_down = |one: &Unready| one.mounts && JobKind::Job.name_in(&one.name).is_none();
+    let mut times = ready_at.into_iter().chain(before);
+    let report = (app.active()).and_then(|copy| memory.copies.current(app, &copy.target));
+    (is_refreshed || times.any(|at| now.millis_since(at) >= READY_MILLIS))
+        && report.is_some_and(|one| one.ready > 0 && !one.unready.iter().any(is_down))
+        && all(app, memory).next().is_none()
+}
+
+/// See [`krake_model::transfer::StandbyStatus::is_unproven`]. A first capture waits for no proof,
+/// and neither does one that its user has accepted.
+pub(super) fn is_unproven(
+    app: &StoredApp,
+    memory: &Memory,
+    standby: &Transfer,
+    now: Timestamp,
+) -> bool {
+    let shown = app.status.standby.as_deref();
+    // The old volumes of a move have the data that the standby before them had.
+    let shown = shown.filter(|one| one.id == standby.id || standby.kept.is_some());
+    let lacks_proof = shown.is_none_or(|one| one.captured_at.is_none() || one.is_unproven);
+    let is_accepted = standby.alarm.as_ref().is_some_and(|one| one.is_accepted);
+    app.is_upgraded && (is_accepted || lacks_proof && !is_proven(app, memory, standby, now))
+}
+
 impl Hold<'_> {
     /// The id by which a user overrides it.
     pub(super) fn id(&self) -> String {
         loss_id(&self.transfer.id, &self.alarm)
     }
 
-    /// Whether a container has crashed. The capture may then be the only intact copy.
+    /// Whether a container has crashed, or a Job has written while it was not ready. The capture
+    /// may then be the only intact copy.
     pub(super) fn has_crashed(&self) -> bool {
         self.transfer.alarm.is_some()
     }
@@ -123,10 +166,14 @@ impl Hold<'_> {
     pub(super) fn text(&self, app: &StoredApp) -> String {
         let why = self
             .doubt
-            .map_or("a container has crashed", |one| &one.message);
+            .map_or("its data has not proven itself", |one| &one.message);
         let [restore, confirm] =
             [Action::UseStandby, Action::Confirm].map(|it| app.app.command(it));
+        let is_unproven = app.status.standby.iter().any(|one| one.is_unproven);
         match self.has_crashed() {
+            true if is_unproven => format!(
+                "refreshes wait, because {why}. The standby has not proven itself either, and may have the same damage; {confirm} accepts the volumes as they are, and overwrites it"
+            ),
             true => format!(
                 "refreshes wait, because {why}. If its data is damaged, {restore} restores the standby; {confirm} accepts the volumes as they are, and overwrites the standby"
             ),

@@ -69,6 +69,7 @@ pub(crate) fn add(
         let is_due = next.is_none() && objection(app, world, &transfer.to).is_some();
         let from = app.active().filter(|_| is_due);
         Box::new(StandbyStatus {
+            is_unproven: hold::is_unproven(app, memory, &transfer, world.now()),
             successor_bytes: next.map(|one| super::moves::progress(app, memory, one).sent_bytes),
             no_successor: from.and_then(|at| standby::choose(app, memory, world, &at.target).err()),
             id: transfer.id,
@@ -377,7 +378,10 @@ fn current(app: &StoredApp, memory: &Memory, world: &dyn World) -> Option<Said> 
             ", and will soon be older than `standby.maxLoss`",
         )
     } else if held.is_some_and(|one| one.is_failing()) {
-        (Reason::RefreshFailed, ", and may be the only intact copy")
+        match app.status.standby.iter().any(|one| one.is_unproven) {
+            true => (Reason::RefreshFailed, ""),
+            false => (Reason::RefreshFailed, ", and may be the only intact copy"),
+        }
     } else if standby.kept.is_some() && !is_alive(app, world, to) {
         (Reason::RefreshFailed, ", but that site does not answer")
     } else if standby.kept.is_some() && delay.is_some() && is_lasting(app, memory, world) {

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::round::Round;
 use crate::movers::pods::manifest_of;
-use crate::movers::proof::{READY_SECONDS, Trial, judge};
+use crate::movers::proof::{READY_SECONDS, Trial, judge, note_proofs};
 use crate::movers::{busy, refused};
 
 impl Round<'_> {
@@ -35,8 +35,11 @@ impl Round<'_> {
             .into_iter()
             .map(|part| manifest_of(self.order, part));
         let wanted = manifests.filter_map(|one| one["spec"]["minReadySeconds"].as_u64());
-        let trial = Trial {
+        let mut trial = Trial {
             captured_at: transfer.refresh.and(captured_at)?,
+            manifests: &self.order.workload.components,
+            proofs: self.remembered(|one| Some(one.proofs.clone()))?,
+            runs: matches!(transfer.stage, Stage::Standby | Stage::Precopy),
             suspects,
             crashed,
             started,
@@ -44,6 +47,8 @@ impl Round<'_> {
             ready_seconds: wanted.fold(READY_SECONDS, u64::max),
             now: Timestamp::from_millis(jiff::Timestamp::now().as_millisecond()),
         };
+        note_proofs(&self.pods, claims, &mut trial);
+        self.remembered(|one| Some(std::mem::replace(&mut one.proofs, trial.proofs.clone())));
         let doubt = judge(&self.pods, claims, &trial)?;
         self.remembered(|one| one.doubt.replace(doubt.clone()));
         Some(doubt).filter(|doubt| transfer.is_at_stake(doubt))

@@ -30,6 +30,12 @@ impl Play {
         });
     }
 
+    fn reports_pods(&mut self, pods: u32) {
+        let report = self.report(1, ReportedState::Ready);
+        (report.namespace, report.ready) = (Some("shop".to_owned()), pods);
+        report.claims = ["data".to_owned()].into();
+    }
+
     fn standby_site(&self) -> &str {
         &self.app.status.standby.as_ref().unwrap().site
     }
@@ -59,6 +65,27 @@ fn only_a_crash_that_lasts_turns_the_standby_red_and_none_is_a_loss() {
         assert!(play.app.status.standby.as_ref().unwrap().holds.is_empty());
         play.doubts(at.plus_millis(4000), None);
         assert_eq!(play.transfers()[0].alarm, None);
+    }
+}
+
+#[test]
+fn a_first_capture_is_offered_as_a_remedy_only_after_the_pods_have_stayed_ready() {
+    for (pods, millis, is_offered) in [(1, 0, false), (0, 60_000, false), (1, 60_000, true)] {
+        let (mut play, at) = protected();
+        play.pass(millis);
+        play.reports_pods(pods);
+        play.doubts(at, None);
+        play.doubts(at, Some(Evidence::Failing));
+        play.pass(60_000);
+        play.doubts(at, Some(Evidence::Failing));
+        let said = play.says("StandbyCurrent");
+        assert_eq!(said.contains("--use-standby"), is_offered, "{said}");
+        let is_unproven = |play: &Play| play.app.status.standby.as_ref().unwrap().is_unproven;
+        assert_eq!(is_unproven(&play), !is_offered);
+        // The data that a user accepts has no proof either.
+        play.app.confirmed = play.app.status.standby.clone().unwrap().holds;
+        play.show();
+        assert!(is_unproven(&play));
     }
 }
 

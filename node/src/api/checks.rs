@@ -8,9 +8,13 @@ use axum::Json;
 use axum::extract::State;
 use futures::future::join_all;
 use krake_answers::doctor::{Finding, Reported, Severity, of_lacking_metrics};
+use krake_answers::transfers::size;
 use krake_metric_sources::values::SourceState;
 use krake_model::decision::Target;
+use krake_model::keys::SITE_LABEL;
 use krake_model::report::Reading;
+use krake_model::resources::parse_quantity;
+use krake_model::volume::VolumeSpec;
 use krake_node_catalog::clock::now;
 use krake_node_catalog::formats;
 use krake_node_catalog::records::{self, Assigned};
@@ -31,6 +35,8 @@ const REPORT_AGE_MAX: Duration = Duration::from_secs(60);
 const ANSWER_TIME: Duration = Duration::from_secs(2);
 /// The most applications that are named.
 const APPLICATIONS_MAX: usize = 20;
+/// The most sites whose kept volumes are named.
+const SITES_MAX: usize = 5;
 
 /// How far the clock of a site is ahead of this node's, in milliseconds.
 type Offset = (String, i64);
@@ -113,8 +119,11 @@ pub(super) async fn show(State(shared): State<ApiState>) -> Answer {
         };
         all.push(Finding::new(problem, help));
     }
+    let mut notes = network.notes;
+    let kept = krake_node_catalog::volumes::all(&federation.catalog);
+    notes.extend(on_kept(&federation.site, kept.iter().map(|one| &one.spec)));
     Ok(Json(
-        json!({"servedBy": &*federation.site, "findings": findings, "warnings": warnings, "notes": network.notes}),
+        json!({"servedBy": &*federation.site, "findings": findings, "warnings": warnings, "notes": notes}),
     ))
 }
 
@@ -176,6 +185,29 @@ fn of_volumes(federation: &Federation) -> impl Iterator<Item = Finding> + use<> 
     targets.into_iter().map(|target| Finding::new(
         format!("{target} cannot set its kept volumes aside, so their applications cannot return there with empty ones"),
         "give its node permission to patch persistentvolumes, as in examples/cluster-role.yaml, and use storage that gives each volume a directory of its own",
+    ))
+}
+
+/// Says which sites keep volumes without an end, `own` first. These use disk until they are deleted.
+fn on_kept<'a>(own: &str, all: impl Iterator<Item = &'a VolumeSpec>) -> Option<String> {
+    let mut sites = BTreeMap::<_, (usize, u64)>::new();
+    for spec in all.filter(|one| !krake_node_catalog::volumes::is_unowned(one)) {
+        let (site, volume) = (&*spec.target.site, &spec.volume);
+        if volume.bound && volume.keeping.until.is_none() {
+            let (count, bytes) = sites.entry((site != own, site)).or_default();
+            *count += 1;
+            *bytes = bytes.saturating_add(parse_quantity(&volume.size).unwrap_or(0));
+        }
+    }
+    let (_, first) = *sites.keys().next()?;
+    let named = sites.iter().take(SITES_MAX);
+    let mut named = Vec::from_iter(
+        named.map(|((_, site), (count, bytes))| format!("{count} at {site} ({})", size(*bytes))),
+    );
+    named.extend((sites.len() > SITES_MAX).then(|| "more at other sites".to_owned()));
+    Some(format!(
+        "kept volumes that do not expire: {}. `krakectl get volumes -A -l {SITE_LABEL}={first}` lists them, and `krakectl delete volume NAME -n NAMESPACE` deletes one with its data, which may exist nowhere else",
+        named.join(", ")
     ))
 }
 

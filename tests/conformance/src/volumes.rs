@@ -86,6 +86,7 @@ pub async fn keep_claim(
         reason,
         since: Timestamp::default(),
         until: None,
+        may_expire: true,
         writes: None,
         was_removed: false,
         origin: None,

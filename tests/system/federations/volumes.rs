@@ -252,6 +252,29 @@ fn the_data_of_operators_and_of_failovers_is_kept_until_its_announced_end() {
 }
 
 #[test]
+fn by_default_the_only_copy_gets_an_end_only_when_its_loss_is_confirmed() {
+    let net = &Testnet::small(&["--sites=2"]);
+    let (cache, name) = (with("cache", &[claim("cache")]), "cache.stockholm.cache");
+    succeeded(&ctl_with(net, "apply --wait", &cache));
+    succeeded(&ctl(net, "move cache --to dresden --abandon-data --wait"));
+    assert_eq!(kept(net, name).get("until"), None);
+    wait_for("doctor shows the volume", SOON, || {
+        let said = String::from_utf8(ctl(net, "doctor").stdout).ok()?;
+        (said.contains("do not expire: 1 at stockholm")).then_some(())
+    });
+    let listed = succeeded(&ctl(net, "get volumes -A -l krake.dev/site=stockholm"));
+    assert!(
+        listed.contains(name) && listed.contains("never"),
+        "{listed}"
+    );
+    says(net, "cache", "began with empty volumes");
+    succeeded(&ctl(net, "confirm cache"));
+    wait_for("the volume has an end", SOON, || {
+        kept(net, name).get("until").map(drop)
+    });
+}
+
+#[test]
 fn claims_that_no_manifest_has_hold_a_namespace_and_a_drain_names_them() {
     let net = &Testnet::small(&["--sites=2"]);
     let mut set = app("db", "10m", "carbon")["spec"]["source"]["manifests"][0].take();

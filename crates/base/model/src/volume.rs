@@ -1,6 +1,7 @@
 //! Kept volumes: volumes that no copy uses any more, and that Krake has not deleted.
 
 use std::sync::LazyLock;
+use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -35,6 +36,36 @@ pub enum Writes {
     Standby,
 }
 
+/// How long a site keeps volumes: its `keep_volumes_for`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Retention {
+    /// A volume expires only if its writes exist elsewhere, or its user has confirmed their loss.
+    #[default]
+    SparesLastCopy,
+    /// The operator has chosen this time, also for the only copy of some data.
+    For(Duration),
+    /// No volume expires.
+    Forever,
+}
+
+impl Retention {
+    /// How long a volume is kept. `is_expendable`: its writes exist elsewhere, or their loss was
+    /// confirmed.
+    pub fn time(self, is_expendable: bool) -> Option<Duration> {
+        match self {
+            Self::SparesLastCopy => is_expendable.then_some(Duration::from_secs(30 * 86_400)),
+            Self::For(time) => Some(time),
+            Self::Forever => None,
+        }
+    }
+
+    /// The end of a volume whose time begins `now`.
+    pub fn end(self, is_expendable: bool, now: Timestamp) -> Option<Timestamp> {
+        let time = self.time(is_expendable)?;
+        Some(now.plus_millis(time.as_millis() as i64))
+    }
+}
+
 /// What a site notes on a volume that it keeps. The backend stores it with the volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -54,9 +85,12 @@ pub struct Keeping {
     pub reason: KeptReason,
     /// Since when it is kept.
     pub since: Timestamp,
-    /// When the site deletes it. `None`: never.
+    /// When the site deletes it. `None`: it has no end, at least for now.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until: Option<Timestamp>,
+    /// Whether it can get an end. Nodes up to version 0.8 only note the end itself.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_expire: bool,
     /// Whether its writes exist elsewhere. Nodes up to version 0.6 do not note that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub writes: Option<Writes>,
@@ -142,7 +176,7 @@ struct Explained {
     writes: Option<Writes>,
     /// Where its data comes from. Absent if that is unknown.
     origin: Option<ExplainedOrigin>,
-    /// When the site deletes the volume. Absent if it never does.
+    /// When the site deletes the volume. Absent while the volume has no end.
     until: Option<String>,
     /// Whether the site can set the volume aside, so that the application starts there with empty
     /// volumes. That needs the right to patch persistent volumes.

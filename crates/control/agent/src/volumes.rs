@@ -3,22 +3,18 @@
 //! A volume that no copy uses any more is *kept*: its backend stores a note with it, and the site
 //! publishes it as a Volume object. Only [`chores`] deletes kept volumes that have data.
 
-use std::time::Duration;
-
 use krake_driver::{BackendError, Claim, Code, VolumeChange};
-use krake_model::application::Assignment;
+use krake_model::application::{AppPhase, ApplicationStatus, Assignment};
 use krake_model::assignment::Assigned;
 use krake_model::command::Action;
 use krake_model::decision::Target;
 use krake_model::transfer::Left;
-use krake_model::volume::{Keeping, KeptReason, KeptVolume, VolumeSpec, Writes};
+use krake_model::volume::{Keeping, KeptReason, KeptVolume, Retention, VolumeSpec, Writes};
 use krake_model::{NodeId, Timestamp};
 use krake_workload::data::Claims;
 
 /// How long before its end the deletion of a volume is announced, at most.
 const NOTICE_MAX_MS: i64 = 7 * 86_400_000;
-/// How often the end of a volume that is in use is put off, within the time for which it is kept.
-const RENEWALS: i64 = 30;
 
 /// What happens to the volumes of a copy that is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,8 +59,8 @@ pub struct Volumes<'a> {
     pub kept: &'a [KeptVolume],
     /// The time.
     pub now: Timestamp,
-    /// How long the site keeps volumes. `None`: without end.
-    pub keep_for: Option<Duration>,
+    /// How long the site keeps volumes.
+    pub retention: Retention,
 }
 
 impl Volumes<'_> {
@@ -75,7 +71,7 @@ impl Volumes<'_> {
         let is_forgotten =
             reason == KeptReason::Removed && origin.iter().any(|one| one.incarnation < incarnation);
         (origin.iter_mut()).for_each(|one| one.is_forgotten = is_forgotten);
-        let keep_for = self.keep_for.filter(|_| !claim.outlasts && !is_forgotten);
+        let may_expire = self.retention != Retention::Forever && !claim.outlasts && !is_forgotten;
         let keeping = Keeping {
             app: self.assignment.app.clone(),
             uid: self.assignment.uid,
@@ -84,7 +80,8 @@ impl Volumes<'_> {
             source: claim.source.clone(),
             reason,
             since: self.now,
-            until: keep_for.map(|time| self.now.plus_millis(time.as_millis() as i64)),
+            until: self.retention.end(false, self.now).filter(|_| may_expire),
+            may_expire,
             writes: Some(Writes::OnlyHere),
             was_removed: false,
             origin,
@@ -99,7 +96,7 @@ impl Volumes<'_> {
             Disposal::Delete => (KeptReason::Deleted, false),
             Disposal::Retire => {
                 let without_end = Self {
-                    keep_for: None,
+                    retention: Retention::Forever,
                     ..*self
                 };
                 return without_end.before_removal(Disposal::Keep(KeptReason::Moved));
@@ -186,6 +183,11 @@ impl Volumes<'_> {
             let volume = volume.clone();
             changes.push(if !volume.bound {
                 VolumeChange::Delete(volume)
+            } else if self.was_removed(&volume)
+                && volume.can_set_aside
+                && wanted.is_always_new(&volume.keeping.claim)
+            {
+                VolumeChange::SetAside(volume)
             } else if self.was_removed(&volume) || (is_allowed && volume.keeping.app == *app) {
                 has_reused = true;
                 VolumeChange::Reuse(volume, *uid)
@@ -250,7 +252,7 @@ pub enum Chore {
     Publish(VolumeSpec),
     /// Write an event that names the end of the volume, and note that in the object.
     Announce(VolumeSpec),
-    /// Store this note with the volume. It has a later end, or says that the volume was copied.
+    /// Store this note with the volume. It has another end, or says that the volume was copied.
     Renew(KeptVolume),
     /// Delete the volume.
     Delete(KeptVolume),
@@ -268,21 +270,87 @@ pub fn left_by<'a>(assign: &'a Assigned, node: NodeId, volume: &KeptVolume) -> O
         .filter(|left| is_own && left.has(&volume.keeping))
 }
 
-/// The chore for a volume at `node` whose writes the last move has taken along.
-pub fn mark_copied(node: NodeId, volume: &KeptVolume, assign: &Assigned) -> Option<Chore> {
-    left_by(assign, node, volume)?;
-    let mut volume = volume.clone();
-    let before = volume.keeping.writes.replace(Writes::Copied);
-    (before == Some(Writes::OnlyHere)).then_some(Chore::Renew(volume))
+/// What the catalog says about the application that has left a volume.
+#[derive(Clone, Copy, Debug)]
+pub struct Successor<'a> {
+    /// Its assignment.
+    pub assign: &'a Assigned,
+    /// Its status.
+    pub status: &'a ApplicationStatus,
+    /// Whether it has virtual machines whose disks are data.
+    pub has_machines: bool,
 }
 
-/// The chores for one backend. `is_needed` says whether an application at the site names a volume.
+impl Successor<'_> {
+    /// Whether nothing says that it may need an older copy of its data.
+    fn has_its_data(&self) -> bool {
+        let status = self.status;
+        let is_away = matches!(
+            status.phase,
+            None | Some(AppPhase::Lost | AppPhase::Unplaceable)
+        );
+        let is_in_doubt = status.standby.iter().any(|one| one.has_crashed);
+        !is_away && !is_in_doubt && status.losses.is_empty()
+    }
+
+    /// Whether it has started on empty volumes since it left this one, and its user has confirmed
+    /// that. The catalog forgets a confirmed loss, maybe before the site with the volume is back.
+    /// So the origins have to tell.
+    fn has_given_up(&self, keeping: &Keeping) -> bool {
+        let (Some(present), own) = (&self.status.origin, keeping.origin.as_deref()) else {
+            return false;
+        };
+        let is_new = |id| own.is_none_or(|own| !own.confirmed.contains(id));
+        let began_later = match (present.began, own) {
+            // Disks have no origin. A machine starts on a new one, or on one that was kept.
+            (None, None) => self.has_machines && self.assign.carry_over.rewound.is_none(),
+            (began, own) => began > own.and_then(|own| own.began),
+        };
+        // Each of several sites has data of its own.
+        let is_left = keeping.reason == KeptReason::Moved
+            && !keeping.was_removed
+            && self.status.sites.is_none();
+        is_left && began_later && present.confirmed.iter().any(is_new)
+    }
+}
+
+/// The note that a volume at `node` should have now. It has an end only while the site may delete
+/// it, so its time starts again after each reason to keep it. `is_named`: an application at the
+/// site names its claim.
+pub fn review(
+    (node, volume): (NodeId, &KeptVolume),
+    app: Option<Successor<'_>>,
+    is_named: bool,
+    retention: Retention,
+    now: Timestamp,
+) -> Keeping {
+    let mut keeping = volume.keeping.clone();
+    let app = app.filter(|app| app.assign.uid == keeping.uid);
+    let left = app.and_then(|app| left_by(app.assign, node, volume));
+    if left.is_some() && keeping.writes == Some(Writes::OnlyHere) {
+        keeping.writes = Some(Writes::Copied);
+    }
+    let is_copied = keeping.writes == Some(Writes::Copied);
+    let is_expendable = match app {
+        Some(app) => app.has_its_data() && (is_copied || app.has_given_up(&keeping)),
+        // The deletion of an application says nothing new about the volumes of its earlier moves.
+        None => is_copied && keeping.until.is_some(),
+    };
+    let is_in_use = is_named || left.is_some_and(|left| left.is_standby);
+    keeping.may_expire |= keeping.until.is_some();
+    let end = retention.end(is_expendable, now);
+    let end = end.filter(|_| keeping.may_expire && !is_in_use);
+    keeping.until = end.map(|end| keeping.until.unwrap_or(end));
+    keeping
+}
+
+/// The chores for one backend. `review` gives the note that a volume should have: see [`review`].
 pub fn chores(
     target: &Target,
     kept: &[KeptVolume],
     published: &[Published],
-    now: Timestamp,
-    is_needed: impl Fn(&KeptVolume) -> bool,
+    (retention, now): (Retention, Timestamp),
+    review: impl Fn(&KeptVolume) -> Keeping,
 ) -> Vec<Chore> {
     let is_of = |object: &Published, volume: &KeptVolume| object.spec.volume.is(volume);
     let gone = published
@@ -294,28 +362,23 @@ pub fn chores(
             target: target.clone(),
             volume: volume.clone(),
         };
-        let Keeping {
-            reason,
-            since,
-            until,
-            ..
-        } = volume.keeping;
         let object = match published.iter().find(|object| is_of(object, volume)) {
-            _ if !volume.bound && reason == KeptReason::Moved => {
+            _ if !volume.bound && volume.keeping.reason == KeptReason::Moved => {
                 return Some(Chore::Delete(spec.volume));
             }
             Some(object) if object.is_deleted => return Some(Chore::Delete(spec.volume)),
             Some(object) if object.spec == spec => object,
             _ => return Some(Chore::Publish(spec)),
         };
-        let until = until?;
-        let time = until.millis_since(since) as i64;
-        if now >= since.plus_millis(time / RENEWALS) && is_needed(volume) {
-            let mut volume = spec.volume;
-            (volume.keeping.since, volume.keeping.until) = (now, Some(now.plus_millis(time)));
-            return Some(Chore::Renew(volume));
+        let keeping = review(volume);
+        if keeping != volume.keeping {
+            return Some(Chore::Renew(KeptVolume {
+                keeping,
+                ..spec.volume
+            }));
         }
-        let notice = (time / 2).min(NOTICE_MAX_MS);
+        let until = keeping.until?;
+        let notice = (retention.time(true)?.as_millis() as i64 / 2).min(NOTICE_MAX_MS);
         // After a late announcement, such as by a site that was down, the user still has time.
         let due = object.announced.map_or(until.plus_millis(-notice), |at| {
             until.max(at.plus_millis(notice / 2))
@@ -332,24 +395,32 @@ pub fn chores(
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use krake_model::AppUid;
     use krake_model::application::CopyRole;
+    use krake_model::transfer::Copied;
+    use serde_json::{Value, json};
 
     use super::*;
     use crate::orders::Order;
     use crate::testing::{UID, epoch, records, run, target};
 
     const DAY: i64 = 86_400_000;
+    const CHOSEN: Retention = Retention::For(Duration::from_millis(30 * DAY as u64));
+
+    fn day(number: i64) -> Timestamp {
+        Timestamp::from_millis(number * DAY)
+    }
 
     fn with<T>(claims: &[Claim], kept: &[KeptVolume], ask: impl Fn(&Volumes<'_>) -> T) -> T {
         let assignment = &run(&records(CopyRole::Active, &[]), None).assignment;
-        let keep_for = Some(Duration::from_millis(30 * DAY as u64));
         ask(&Volumes {
             assignment,
             claims,
             kept,
             now: Timestamp::from_millis(0),
-            keep_for,
+            retention: CHOSEN,
         })
     }
 
@@ -409,6 +480,7 @@ mod tests {
         });
         let keeping = Keeping {
             until: None,
+            may_expire: false,
             ..kept(KeptReason::Deleted).keeping
         };
         assert_eq!(changes, [VolumeChange::Keep("ns/data".to_owned(), keeping)]);
@@ -434,6 +506,7 @@ mod tests {
         });
         let keeping = Keeping {
             until: None,
+            may_expire: false,
             ..kept(KeptReason::Moved).keeping
         };
         assert_eq!(changes, [VolumeChange::Keep("ns/data".to_owned(), keeping)]);
@@ -493,24 +566,172 @@ mod tests {
         assert_eq!(changes, Ok(vec![VolumeChange::SetAside(older[0].clone())]));
     }
 
+    /// The end that a volume has on day 90, if its application has this status.
+    fn end_of(volume: &KeptVolume, status: &Value, retention: Retention) -> Option<Timestamp> {
+        let assign = &records(CopyRole::Active, &[]).assign.unwrap().0;
+        let app = Successor {
+            assign,
+            status: &serde_json::from_value(status.clone()).unwrap(),
+            has_machines: volume.keeping.source.starts_with("VirtualMachine/"),
+        };
+        let app = Some(app).filter(|_| status["phase"] != "Deleting");
+        review((target().node, volume), app, false, retention, day(90)).until
+    }
+
+    fn changed(mut volume: KeptVolume, change: impl FnOnce(&mut Keeping)) -> KeptVolume {
+        change(&mut volume.keeping);
+        volume
+    }
+
+    fn loss() -> Value {
+        json!([{"id": "a", "dataAt": target(), "emptyAt": target()}])
+    }
+
     #[test]
-    fn the_time_of_a_volume_begins_when_its_use_ends() {
-        let volume = kept(KeptReason::Removed);
-        let spec = VolumeSpec {
-            target: target(),
-            volume: volume.clone(),
+    fn the_only_copy_has_an_end_only_if_the_operator_has_chosen_a_time() {
+        let (running, default) = (json!({"phase": "Running"}), Retention::default());
+        for reason in [KeptReason::Moved, KeptReason::Removed, KeptReason::Deleted] {
+            let changes = with(&[claim(false)], &[], |all| {
+                let retention = default;
+                Volumes { retention, ..*all }.before_removal(Disposal::Keep(reason))
+            });
+            let new = changed(kept(reason), |one| one.until = None);
+            let note = VolumeChange::Keep(new.location.clone(), new.keeping.clone());
+            assert_eq!(changes, [note]);
+            assert_eq!(end_of(&new, &running, default), None);
+            assert_eq!(end_of(&new, &running, CHOSEN), Some(day(120)));
+            for writes in [None, Some(Writes::OnlyHere), Some(Writes::Standby)] {
+                // Version 0.8 has noted an end for each of these.
+                let old = changed(kept(reason), |one| {
+                    (one.may_expire, one.writes) = (false, writes);
+                });
+                assert_eq!(end_of(&old, &running, default), None);
+                assert_eq!(end_of(&old, &json!({"phase": "Deleting"}), default), None);
+                assert_eq!(end_of(&old, &running, Retention::Forever), None);
+                assert_eq!(end_of(&old, &running, CHOSEN), Some(day(30)));
+            }
+        }
+    }
+
+    #[test]
+    fn a_copied_volume_has_an_end_while_its_application_has_its_data() {
+        let copied = changed(kept(KeptReason::Moved), |one| {
+            one.writes = Some(Writes::Copied);
+        });
+        let held =
+            json!({"id": "", "site": "", "maxLossSeconds": 1, "bytes": 1, "hasCrashed": true});
+        for (status, expected) in [
+            (json!({"phase": "Running"}), Some(day(30))),
+            (json!({"phase": "Deleting"}), Some(day(30))),
+            (json!({"phase": "Lost"}), None),
+            (json!({"phase": "Unplaceable"}), None),
+            (json!({"phase": "Running", "losses": loss()}), None),
+            (json!({"phase": "Degraded", "standby": held}), None),
+        ] {
+            let end = end_of(&copied, &status, Retention::default());
+            assert_eq!(end, expected, "{status}");
+        }
+        let waiting = changed(copied, |one| one.until = None);
+        let lasting = changed(waiting.clone(), |one| one.may_expire = false);
+        for (volume, phase, expected) in [
+            (&waiting, "Running", Some(day(120))),
+            (&waiting, "Deleting", None),
+            (&lasting, "Running", None),
+        ] {
+            let status = json!({"phase": phase});
+            assert_eq!(end_of(volume, &status, Retention::default()), expected);
+        }
+    }
+
+    #[test]
+    fn a_volume_gets_an_end_when_an_empty_start_without_it_is_confirmed() {
+        let left = |source: &str, origin: Value| {
+            changed(kept(KeptReason::Moved), |one| {
+                (one.until, one.source) = (None, source.to_owned());
+                one.origin = serde_json::from_value(origin).unwrap();
+            })
         };
-        let published = [Published {
-            spec,
-            is_deleted: false,
-            announced: None,
-        }];
-        let now = Timestamp::from_millis(90 * DAY);
-        let [Chore::Renew(renewed)] = &chores(&target(), &[volume], &published, now, |_| true)[..]
-        else {
-            panic!("it is not renewed");
-        };
-        assert_eq!(renewed.keeping.until, Some(now.plus_millis(30 * DAY)));
+        let claim = left("", json!({"began": day(1), "confirmed": ["old"]}));
+        let dropped = changed(claim.clone(), |one| one.reason = KeptReason::Removed);
+        let (disk, unknown) = (left("VirtualMachine/a", Value::Null), left("", Value::Null));
+        for (volume, began, confirmed, is_open, has_end) in [
+            (&claim, Some(day(2)), "new", false, true),
+            (&claim, Some(day(2)), "old", false, false),
+            (&claim, Some(day(2)), "new", true, false),
+            // It has started from its standby, which lacks the last writes of this volume.
+            (&claim, Some(day(1)), "new", false, false),
+            (&dropped, Some(day(2)), "new", false, false),
+            (&disk, None, "new", false, true),
+            (&disk, None, "new", true, false),
+            (&unknown, None, "new", false, false),
+        ] {
+            let status = json!({"phase": "Running", "losses": if is_open { loss() } else { json!([]) },
+                "origin": {"began": began, "confirmed": [confirmed]}});
+            let end = end_of(volume, &status, Retention::default());
+            assert_eq!(end, has_end.then(|| day(120)), "{status} {volume:?}");
+        }
+    }
+
+    #[test]
+    fn the_time_of_a_volume_begins_when_it_is_neither_named_nor_the_standby() {
+        let (mut volume, node) = (kept(KeptReason::Moved), target().node);
+        let mut assign = records(CopyRole::Active, &[]).assign.unwrap().0;
+        let status = &serde_json::from_value(json!({"phase": "Running"})).unwrap();
+        for (is_named, is_standby, now, expected) in [
+            (false, true, 1, None),
+            (false, false, 2, Some(day(32))),
+            (false, false, 3, Some(day(32))),
+            (true, false, 4, None),
+            (false, false, 5, Some(day(35))),
+        ] {
+            assign.carry_over.copied = Some(Box::new(Copied {
+                from: target(),
+                to: target(),
+                captured_at: None,
+                later: Vec::new(),
+                left: Some(Left {
+                    at: day(0),
+                    epoch: volume.keeping.epoch,
+                    claims: ["data".to_owned()].into(),
+                    is_standby,
+                }),
+            }));
+            let app = Some(Successor {
+                assign: &assign,
+                status,
+                has_machines: false,
+            });
+            let retention = Retention::default();
+            volume.keeping = review((node, &volume), app, is_named, retention, day(now));
+            let Keeping {
+                until,
+                writes,
+                since,
+                ..
+            } = volume.keeping;
+            assert_eq!(
+                (until, writes, since),
+                (expected, Some(Writes::Copied), day(0))
+            );
+        }
+    }
+
+    #[test]
+    fn a_job_set_that_is_created_again_gets_its_claim_back_only_if_it_retains_it() {
+        let kept = [kept(KeptReason::Removed)];
+        for (is_retained, expected) in [
+            (true, VolumeChange::Reuse(kept[0].clone(), UID)),
+            (false, VolumeChange::SetAside(kept[0].clone())),
+        ] {
+            let wanted = Claims {
+                of_job_sets: [("data".to_owned(), is_retained)].into(),
+                ..Claims::default()
+            };
+            let changes = with(&[], &kept, |all| {
+                all.before_apply(&wanted, Reuse::Last, false, "")
+            });
+            assert_eq!(changes, Ok(vec![expected]));
+        }
     }
 
     #[test]
@@ -570,14 +791,9 @@ mod tests {
             target: target(),
             volume: kept[0].clone(),
         };
-        let on = |day: i64, objects: &[Published]| {
-            chores(
-                &target(),
-                &kept,
-                objects,
-                Timestamp::from_millis(day * DAY),
-                |_| false,
-            )
+        let unchanged = |volume: &KeptVolume| volume.keeping.clone();
+        let on = |number: i64, objects: &[Published]| {
+            chores(&target(), &kept, objects, (CHOSEN, day(number)), unchanged)
         };
         assert_eq!(on(99, &[]), [Chore::Publish(spec.clone())]);
         let mut objects = [Published {
@@ -592,11 +808,15 @@ mod tests {
             assert_eq!(on(last, &objects), []);
             assert_eq!(on(last + 1, &objects), [Chore::Delete(kept[0].clone())]);
         }
-        let late = Timestamp::from_millis(99 * DAY);
-        let needed = chores(&target(), &kept, &objects, late, |_| true);
-        assert!(matches!(needed[..], [Chore::Renew(_)]));
+        // The end that version 0.8 has announced does not come.
+        let late = (Retention::default(), day(99));
+        let spared = chores(&target(), &kept, &objects, late, |volume| {
+            review((target().node, volume), None, false, late.0, late.1)
+        });
+        let without_end = changed(kept[0].clone(), |one| one.until = None);
+        assert_eq!(spared, [Chore::Renew(without_end)]);
         assert_eq!(
-            chores(&target(), &[], &objects, late, |_| false),
+            chores(&target(), &[], &objects, late, unchanged),
             [Chore::Withdraw(spec)]
         );
     }

@@ -61,6 +61,7 @@ fn unowned(claim: &DynamicObject, place: &DynamicObject) -> Option<KeptVolume> {
         reason: KeptReason::Unowned,
         since: Timestamp::from_millis(claim.creation_timestamp()?.0.as_millisecond()),
         until: None,
+        may_expire: false,
         writes: Some(Writes::OnlyHere),
         was_removed: false,
         origin: None,

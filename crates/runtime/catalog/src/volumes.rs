@@ -101,10 +101,7 @@ pub fn kept_in(catalog: &Catalog, namespace: &str) -> impl Iterator<Item = Volum
 }
 
 /// The assignment of the application whose standby is this volume, which a move has left.
-pub fn standby_of(
-    catalog: &Catalog,
-    VolumeSpec { target, volume }: &VolumeSpec,
-) -> Option<Assigned> {
+fn standby_of(catalog: &Catalog, VolumeSpec { target, volume }: &VolumeSpec) -> Option<Assigned> {
     let (assign, _) = catalog.read(&records::assign_key(&volume.keeping.app))?;
     left_by(&assign, target.node, volume)?
         .is_standby
@@ -155,6 +152,13 @@ fn event_of(spec: &VolumeSpec) -> (String, String) {
     (name, key)
 }
 
+fn delete_event(spec: &VolumeSpec) -> Operation {
+    Operation::Delete {
+        key: event_of(spec).1,
+        expect: Expect::Any,
+    }
+}
+
 async fn propose(
     catalog: &Catalog,
     app: &AppKey,
@@ -188,8 +192,15 @@ pub async fn publish(
             "finalizers": [VOLUME_FINALIZER],
         }})
     });
-    object["spec"] = json!(spec);
     let mut operations = Vec::new();
+    // An announcement is about one end. Another end needs its own.
+    if object["spec"]["until"] != json!(keeping.until)
+        && let Some(annotations) = object.pointer_mut("/metadata/annotations")
+        && (annotations.as_object_mut()).is_some_and(|all| all.remove(ANNOUNCED).is_some())
+    {
+        operations.push(delete_event(spec));
+    }
+    object["spec"] = json!(spec);
     if let Some(until) = keeping.until.filter(|_| announces) {
         object["metadata"]["annotations"][ANNOUNCED] = json!(now());
         let message = format!(
@@ -252,10 +263,7 @@ pub async fn withdraw(catalog: &Catalog, spec: &VolumeSpec) -> Result<(), Propos
     let mut operations = vec![key.delete(Expect::Revision(entry.modified))];
     if catalog.entry(&records::app_key(app)).is_none() {
         // No owner is left that would delete it.
-        operations.push(Operation::Delete {
-            key: event_of(spec).1,
-            expect: Expect::Any,
-        });
+        operations.push(delete_event(spec));
     }
     propose(catalog, app, operations).await
 }

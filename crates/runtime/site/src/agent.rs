@@ -22,7 +22,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use ed25519_dalek::SigningKey;
 use krake_agent::machine::{Machine, PAUSE_MAX, PAUSE_MIN};
@@ -32,7 +32,7 @@ use krake_config::LimitsConfig;
 use krake_driver::{Backend, Inventory};
 use krake_model::backoff::Backoff;
 use krake_model::legacy::NOT_ASKED;
-use krake_model::volume::KeptVolume;
+use krake_model::volume::{KeptVolume, Retention};
 use krake_model::{AppKey, AppUid, Resources};
 use krake_node_catalog::controller::{self, Queue};
 use krake_node_catalog::records::CopyReport;
@@ -96,8 +96,8 @@ pub struct SiteBackend {
     settled: Mutex<BTreeMap<AppUid, Instant>>,
     /// Asks for the next inventory soon.
     has_settled: Notify,
-    /// How long volumes are kept. `None`: without end.
-    keep_volumes_for: Option<Duration>,
+    /// How long volumes are kept.
+    retention: Retention,
     /// The volumes that it keeps, unless they have changed since they were read. Held while they
     /// are changed or published.
     kept: tokio::sync::Mutex<Option<Vec<KeptVolume>>>,
@@ -114,7 +114,7 @@ impl SiteBackend {
     }
 
     /// A backend that has not been asked yet.
-    pub fn new(name: String, driver: Arc<dyn Backend>, keep_volumes_for: Option<Duration>) -> Self {
+    pub fn new(name: String, driver: Arc<dyn Backend>, retention: Retention) -> Self {
         Self {
             name,
             driver,
@@ -132,7 +132,7 @@ impl SiteBackend {
             machines: Mutex::default(),
             settled: Mutex::default(),
             has_settled: Notify::new(),
-            keep_volumes_for,
+            retention,
             kept: tokio::sync::Mutex::default(),
             marks: Mutex::default(),
         }

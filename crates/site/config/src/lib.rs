@@ -21,6 +21,7 @@ use krake_metric_sources::grid::GridConfig;
 use krake_model::member::Location;
 use krake_model::resources::{parse_quantity, parse_quantity_millis};
 use krake_model::time::{duration, some_duration};
+use krake_model::volume::Retention;
 use krake_model::{Resources, SiteRecord};
 use serde::{Deserialize, Deserializer};
 use thiserror::Error;
@@ -286,29 +287,19 @@ pub struct BackendConfig {
     /// Whether users may open shells in their pods, and forward ports to them. By default they may.
     #[serde(default)]
     pub shells: Option<bool>,
-    /// How long volumes are kept that no application uses any more. `None`: without end.
-    #[serde(
-        default = "default_keep_volumes_for",
-        deserialize_with = "duration_or_forever"
-    )]
-    pub keep_volumes_for: Option<Duration>,
+    /// How long volumes are kept that no application uses any more.
+    #[serde(default, deserialize_with = "retention")]
+    pub keep_volumes_for: Retention,
 }
 
-#[allow(clippy::unnecessary_wraps, reason = "the default of an optional field")]
-const fn default_keep_volumes_for() -> Option<Duration> {
-    Some(Duration::from_secs(30 * 86_400))
-}
-
-fn duration_or_forever<'de, D: Deserializer<'de>>(
-    deserializer: D,
-) -> Result<Option<Duration>, D::Error> {
+fn retention<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Retention, D::Error> {
     let text = String::deserialize(deserializer)?;
     let time = humantime::parse_duration(&text).ok();
     match time.filter(|time| (1..100 * 365 * 86_400).contains(&time.as_secs())) {
         None if text != "forever" => Err(serde::de::Error::custom(format!(
             "`{text}` is neither a time such as 30d or 12h, of at least 1s, nor `forever`"
         ))),
-        time => Ok(time),
+        time => Ok(time.map_or(Retention::Forever, Retention::For)),
     }
 }
 

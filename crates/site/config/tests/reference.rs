@@ -66,7 +66,7 @@ const NOTES: &[(&str, &str)] = &[
     ),
     (
         "backends.keep_volumes_for",
-        r#"(duration or `"forever"`; default `"30d"`) How long the site keeps volumes that no application uses any more."#,
+        r#"(duration or `"forever"`; optional) How long the site keeps volumes that no application uses any more, even the only copy of some data. Without this key, a volume expires after 30 days, and only if its writes exist elsewhere or its user has confirmed their loss."#,
     ),
     (
         "backends.shells",

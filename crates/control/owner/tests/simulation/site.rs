@@ -13,6 +13,7 @@ use krake_lease::{GUARD_MARGIN, Tenant};
 use krake_model::application::{Assignment, CopyRole};
 use krake_model::assignment::{CopyReport, ReportedState};
 use krake_model::decision::Target;
+use krake_model::volume::Retention;
 use krake_model::{AppUid, NodeId, Steady};
 use krake_workload::data::Claims;
 use krake_workload::jobs::skipping::Finished;
@@ -25,7 +26,7 @@ use crate::exchanges::Market;
 use crate::{Mistake, Simulation, trace, wall};
 
 /// How long sites keep volumes.
-const KEEP_FOR: Duration = Duration::from_secs(300);
+const RETENTION: Retention = Retention::For(Duration::from_secs(300));
 
 /// What a node loses when it crashes.
 #[derive(Default)]
@@ -139,7 +140,10 @@ impl Site {
             claims,
             kept,
             now: wall(now),
-            keep_for: (!self.holdings.contains_key(&assignment.uid)).then_some(KEEP_FOR),
+            retention: match self.holdings.contains_key(&assignment.uid) {
+                true => Retention::Forever,
+                false => RETENTION,
+            },
         })? {
             trace(now, || format!("{} {change:?}", self.target));
             self.cluster.change(change);
@@ -430,7 +434,8 @@ impl Simulation {
         if cluster.silent.contains(&self.now) {
             return;
         }
-        for chore in chores(target, &kept, &published, now, |_| false) {
+        let times = (RETENTION, now);
+        for chore in chores(target, &kept, &published, times, |one| one.keeping.clone()) {
             let (spec, written) = match chore {
                 Chore::Delete(volume) => {
                     self.sites[site]
@@ -438,7 +443,7 @@ impl Simulation {
                         .change(VolumeChange::Delete(volume));
                     continue;
                 }
-                Chore::Renew(_) => unreachable!("no application only names a claim"),
+                Chore::Renew(_) => unreachable!("no note changes"),
                 Chore::Publish(spec) => (spec, Some(None)),
                 Chore::Announce(spec) => (spec, Some(Some(now))),
                 Chore::Withdraw(spec) => (spec, None),

@@ -205,6 +205,7 @@ impl Cluster {
                 reason: KeptReason::Moved,
                 since: wall(now),
                 until: None,
+                may_expire: false,
                 writes: None,
                 was_removed: false,
                 origin: None,

@@ -10,7 +10,7 @@ use krake_agent::transfers::Duty;
 use krake_driver::{BackendError, Code, HeldTransfer, Side, TransferOrder, Transfers};
 use krake_model::ids::is_dns_label;
 use krake_model::transfer::{Problem, Stage, Transfer, TransferReport};
-use krake_model::volume::{Keeping, KeptReason};
+use krake_model::volume::{Keeping, KeptReason, Retention};
 use krake_model::{AppKey, AppUid, NodeId};
 use krake_node_catalog::clock::now;
 use krake_node_catalog::level::Feature;
@@ -227,8 +227,8 @@ impl Movers {
             if !state.kept.lock().contains(id) {
                 let mut kept = backend.kept.lock().await;
                 *kept = None;
-                let time = self.storage.keep_for(backend, &assignment.app);
-                driver.end(id, Some(&keeping(time, duty))).await?;
+                let retention = self.storage.retention(backend, &assignment.app);
+                driver.end(id, Some(&keeping(retention, duty))).await?;
                 if let Some((grant, holding)) = grant.zip(holding) {
                     note_grant(&holding, assignment, grant).await?;
                 }
@@ -363,7 +363,7 @@ impl Movers {
 }
 
 /// The note for the volumes that a backend has received.
-fn keeping(time: Option<Duration>, duty: &Duty) -> Keeping {
+fn keeping(retention: Retention, duty: &Duty) -> Keeping {
     let (since, assignment) = (now(), &duty.assignment);
     Keeping {
         app: assignment.app.clone(),
@@ -373,7 +373,8 @@ fn keeping(time: Option<Duration>, duty: &Duty) -> Keeping {
         source: String::new(),
         reason: KeptReason::Moved,
         since,
-        until: time.map(|time| since.plus_millis(time.as_millis() as i64)),
+        until: retention.end(false, since),
+        may_expire: retention != Retention::Forever,
         writes: None,
         was_removed: false,
         origin: Some(Box::new(duty.origin(since))),

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use krake_agent::orders::{LAST, Removal, Run};
-use krake_agent::volumes::{Chore, Published, Reuse, Volumes, chores, mark_copied};
+use krake_agent::volumes::{Chore, Published, Reuse, Successor, Volumes, chores, review};
 use krake_consensus::Batch;
 use krake_driver::{BackendError, Claim, Code, VolumeChange};
-use krake_model::application::Assignment;
+use krake_model::application::{ApplicationStatus, Assignment};
 use krake_model::decision::Target;
-use krake_model::volume::KeptVolume;
+use krake_model::volume::{Keeping, KeptVolume, Retention};
 use krake_model::{AppKey, GroupId, Viewed as _, plain};
 use krake_node_catalog::clock::now;
 use krake_node_catalog::controller::{ALL, Queue, Reconciler, Requeue};
@@ -22,6 +22,7 @@ use krake_node_objects::namespaces::one_in;
 use krake_owner::world::{Liveness, World as _};
 use krake_workload::data::{CLAIM, Claims};
 use krake_workload::shipped::is_protected;
+use serde::Deserialize as _;
 use tracing::{debug, info};
 
 use super::SiteBackend;
@@ -139,9 +140,9 @@ impl Reconciler for Storage {
 impl Storage {
     /// How long the volumes of an application are kept. Any member can remove a sealed one, so its
     /// volumes have no end.
-    pub(super) fn keep_for(&self, backend: &SiteBackend, app: &AppKey) -> Option<Duration> {
+    pub(super) fn retention(&self, backend: &SiteBackend, app: &AppKey) -> Retention {
         let holding = self.context.federation.seals.get(&app.namespace);
-        backend.keep_volumes_for.filter(|_| holding.is_none())
+        holding.map_or(backend.retention, |_| Retention::Forever)
     }
 
     /// Changes the volumes of a copy as `decide` says. `claims` are those of the copy. Unless it
@@ -154,14 +155,14 @@ impl Storage {
         is_new: bool,
         decide: impl Fn(&Volumes<'_>) -> Result<Vec<VolumeChange>, BackendError>,
     ) -> Result<(), BackendError> {
-        let keep_for = self.keep_for(backend, &assignment.app);
+        let retention = self.retention(backend, &assignment.app);
         let decide = |kept: &[KeptVolume]| {
             decide(&Volumes {
                 assignment,
                 claims,
                 kept,
                 now: now(),
-                keep_for,
+                retention,
             })
         };
         let mut known = backend.kept.lock().await;
@@ -299,7 +300,7 @@ impl Storage {
         let catalog = &self.context.federation.catalog;
         let mut published = volumes::of_app(catalog, app);
         published.retain(|one| !volumes::is_unowned(&one.spec));
-        let chores = self.chores(&backend.name, &own, &published);
+        let chores = self.chores(backend, &own, &published);
         for chore in chores
             .iter()
             .filter(|chore| !matches!(chore, Chore::Delete(_) | Chore::Renew(_)))
@@ -309,15 +310,15 @@ impl Storage {
         Ok(())
     }
 
-    fn chores(&self, backend: &str, kept: &[KeptVolume], all: &[Published]) -> Vec<Chore> {
+    fn chores(&self, backend: &SiteBackend, kept: &[KeptVolume], all: &[Published]) -> Vec<Chore> {
         let federation = &self.context.federation;
         let target = Target {
             node: federation.own,
             site: federation.site.to_string(),
-            backend: backend.to_owned(),
+            backend: backend.name.clone(),
         };
         // A site that joins again has another node id.
-        let is_here = |at: &Target| at.site == target.site && at.backend == backend;
+        let is_here = |at: &Target| at.is_same_place(&target);
         let mut published: Vec<Published> = all
             .iter()
             .filter(|one| is_here(&one.spec.target))
@@ -327,20 +328,33 @@ impl Storage {
             let mut own = kept.iter().filter(|one| object.spec.volume.is(one));
             object.is_deleted = own.all(|volume| self.holder.may_delete(&target, volume));
         }
-        let is_needed = |volume: &KeptVolume| {
-            let mut assigned = self.context.ledger.at(backend);
-            assigned.any(|one| {
-                one.app.namespace == volume.keeping.app.namespace
-                    && Claims::of(&one.manifests)
-                        .named
-                        .contains(&volume.keeping.claim)
-            })
-        };
-        let mut chores = chores(&target, kept, &published, now(), is_needed);
-        // A volume does not expire while it is the standby.
-        let is_standby = |spec: &_| volumes::standby_of(&federation.catalog, spec).is_some();
-        chores.retain(|one| !matches!(one, Chore::Announce(spec) if is_standby(spec)));
-        chores
+        let times = (backend.retention, now());
+        chores(&target, kept, &published, times, |volume| {
+            self.review(backend, volume)
+        })
+    }
+
+    /// The note that a kept volume should have now.
+    fn review(&self, backend: &SiteBackend, volume: &KeptVolume) -> Keeping {
+        let (federation, keeping) = (&self.context.federation, &volume.keeping);
+        let (catalog, app) = (&federation.catalog, &keeping.app);
+        let mut assigned = self.context.ledger.at(&backend.name);
+        let is_named = (keeping.may_expire || keeping.until.is_some())
+            && assigned.any(|one| {
+                one.app.namespace == app.namespace
+                    && Claims::of(&one.manifests).named.contains(&keeping.claim)
+            });
+        let assign = catalog.read(&records::assign_key(app));
+        let object = catalog.read(&records::app_key(app));
+        let object = object.map(|(object, _)| object).unwrap_or_default();
+        let status = ApplicationStatus::deserialize(&object["status"]).unwrap_or_default();
+        let successor = assign.as_ref().map(|(assign, _)| Successor {
+            assign,
+            status: &status,
+            has_machines: !Claims::of(object.manifests()).machines.is_empty(),
+        });
+        let (volume, retention) = ((federation.own, volume), self.retention(backend, app));
+        review(volume, successor, is_named, retention, now())
     }
 
     async fn do_chore(
@@ -386,12 +400,6 @@ impl Storage {
         })
     }
 
-    fn mark_copied(&self, volume: &KeptVolume) -> Option<Chore> {
-        let (federation, app) = (&self.context.federation, &volume.keeping.app);
-        let (assign, _) = federation.catalog.read(&records::assign_key(app))?;
-        mark_copied(federation.own, volume, &assign)
-    }
-
     /// The bound claims that belong to no application, in the namespaces that have one.
     async fn unowned(&self, backend: &SiteBackend) -> Result<Vec<KeptVolume>, BackendError> {
         let catalog = &self.context.federation.catalog;
@@ -427,16 +435,12 @@ impl Storage {
         let mut known = backend.kept.lock().await;
         let mut kept = known.insert(backend.driver.kept_volumes().await?).clone();
         drop(known);
-        let copied = Vec::from_iter(kept.iter().filter_map(|volume| self.mark_copied(volume)));
         kept.extend(self.unowned(backend).await?);
         let mut ends = kept.iter().filter_map(|volume| volume.keeping.until);
         let mut is_soon = ends.any(|end| {
             end.as_millis().abs_diff(now().as_millis()) < 2 * INTERVAL.as_millis() as u64
         });
-        for chore in copied
-            .into_iter()
-            .chain(self.chores(&backend.name, &kept, all))
-        {
+        for chore in self.chores(backend, &kept, all) {
             if let Err(error) = self.do_chore(Some(backend), &chore).await {
                 debug!(backend = backend.name, %error, "a kept volume is looked at again later");
                 is_soon = true;

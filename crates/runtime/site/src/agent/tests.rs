@@ -6,6 +6,7 @@ mod capacity;
 mod probes;
 
 use std::path::Path;
+use std::time::Duration;
 
 use krake_consensus::{Backup, Expect, Operation};
 use krake_driver::{Code, Observed, Phase};
@@ -135,7 +136,7 @@ fn agent(
     driver: Probe,
     limit: Resources,
 ) -> (Agent, mpsc::Receiver<CopyReport>) {
-    let backend = SiteBackend::new("default".to_owned(), Arc::new(driver), None);
+    let backend = SiteBackend::new("default".to_owned(), Arc::new(driver), Default::default());
     let (owner, reports) = mpsc::channel(100);
     let agent = Agent::new(
         federation.clone(),

@@ -14,7 +14,7 @@ async fn due(health: Health, prepare: impl FnOnce(&SiteBackend)) -> (Duration, D
         health,
         ..probe(&federation)
     };
-    let backend = SiteBackend::new("default".to_owned(), Arc::new(driver), None);
+    let backend = SiteBackend::new("default".to_owned(), Arc::new(driver), Default::default());
     *backend.inventory.lock() = Ok(Inventory::default());
     prepare(&backend);
     let last = Instant::now();

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
+use krake_node_catalog::level::NEWEST;
 use krake_tests::apps::{app, ctl, ctl_with};
 use krake_tests::sealed::{User, holders};
 use krake_tests::{Site, Testnet, refused, succeeded, wait_for};
@@ -158,16 +159,18 @@ fn a_federation_of_0_5_0_keeps_its_defaults_until_one_command_changes_them() {
     });
 }
 
-/// Version 0.7.0 opens a directory whose `VERSION` is at most 4.
+/// Version 0.8.0 opens a directory whose `VERSION` is at most 5.
 #[test]
-fn a_federation_of_0_7_0_keeps_level_4_until_the_upgrade_is_finished() {
-    let net = stored("0.7.0");
-    let paris = join_new_node(&net, 4);
+fn a_federation_of_0_8_0_keeps_level_5_until_the_upgrade_is_finished() {
+    let net = stored("0.8.0");
+    let paris = join_new_node(&net, 5);
     holds_up_neither_accounts_nor_users(&net);
-    refused(&ctl(&net, "upgrade finish"), &["stays at 4", "paris"]);
-    start(&net, paris, 4);
+    refused(&ctl(&net, "upgrade finish"), &["stays at 5", "paris"]);
+    start(&net, paris, 5);
     wait_for("the level rises", SOON, || {
         ctl(&net, "upgrade finish").status.success().then_some(())
     });
-    assert!(net.sites().iter().all(|site| stored_level(site) == "5"));
+    for site in net.sites() {
+        assert_eq!(stored_level(site), NEWEST.to_string());
+    }
 }

@@ -3,6 +3,7 @@
 
 use std::path::Path;
 
+use krake_node_catalog::level::NEWEST;
 use krake_tests::apps::{app, ctl, ctl_with, node, runs_only_at, says, serving, until};
 use krake_tests::{Testnet, refused, succeeded};
 use serde_json::{Value, json};
@@ -102,8 +103,9 @@ fn the_level_rises_when_every_member_is_there_and_switches_features_on() {
 
     net.run(&["chaos", "restart", "paris"]);
     succeeded(&ctl(&net, "status --wait"));
-    assert!(succeeded(&ctl(&net, "upgrade finish")).contains("has level 5 now"));
-    assert!(levels().all(|level| level == "5"));
+    let raised = format!("has level {NEWEST} now");
+    assert!(succeeded(&ctl(&net, "upgrade finish")).contains(&raised));
+    assert!(levels().all(|level| level == NEWEST.to_string()));
     assert!(!succeeded(&ctl(&net, "status")).contains(finish[0]));
     succeeded(&ctl_with(&net, "apply", &defaults));
     succeeded(&ctl(&net, "move new --to paris --wait"));

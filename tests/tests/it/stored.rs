@@ -7,7 +7,7 @@
 //! To store another version, add it to `versions!` below, and run this at its release commit:
 //!
 //! ```sh
-//! KRAKE_STORE=/path/to/binaries:tests/stored/0.7.0.tar.xz \
+//! KRAKE_STORE=/path/to/binaries:tests/stored/0.8.0.tar.xz \
 //!     cargo test -p krake-tests --test it stored::make -- --ignored
 //! ```
 //!
@@ -23,6 +23,7 @@ mod movers;
 mod sealed;
 mod shown;
 mod standby;
+mod work;
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -31,7 +32,8 @@ use krake_model::Timestamp;
 use krake_node_catalog::level;
 use krake_testnet::programs::ensure_programs;
 use krake_testnet::progress::Progress;
-use krake_tests::Testnet;
+use krake_tests::apps::ctl;
+use krake_tests::{Testnet, succeeded};
 use serde_json::Value;
 
 const ARCHIVES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/stored");
@@ -48,7 +50,7 @@ macro_rules! versions {
         $(
             #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
             async fn $test() {
-                opens_whole($file).await;
+                opens_whole($file, |_| ()).await;
             }
         )*
 
@@ -68,6 +70,18 @@ versions! {
     the_data_of_0_5_0_opens_whole: "0.5.0.tar.xz",
     the_data_of_0_6_0_opens_whole: "0.6.0.tar.xz",
     the_data_of_0_7_0_opens_whole: "0.7.0.tar.xz",
+    the_data_of_0_8_0_opens_whole: "0.8.0.tar.xz",
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_data_of_0_8_0_stays_whole_when_the_upgrade_is_finished() {
+    opens_whole("0.8.0.tar.xz", |net| {
+        succeeded(&ctl(net, "status --wait"));
+        let said = succeeded(&ctl(net, "upgrade finish"));
+        let raised = format!("has level {} now", level::NEWEST);
+        assert!(said.contains(&raised), "{said}");
+    })
+    .await;
 }
 
 /// The level of a stored federation, which each of its data directories names.
@@ -93,7 +107,8 @@ fn every_closed_level_has_a_stored_federation() {
     }
 }
 
-async fn opens_whole(file: &str) {
+/// Opens an archive, calls `meanwhile`, restarts the federation, and lets its work go on.
+async fn opens_whole(file: &str, meanwhile: impl FnOnce(&Testnet)) {
     // Otherwise the testnet would do this, and note the time of the build with its shifted clock.
     ensure_programs(&Progress::default()).await.unwrap();
     let net = &Testnet::up_stored_at_its_time(&Path::new(ARCHIVES).join(file));
@@ -103,6 +118,7 @@ async fn opens_whole(file: &str) {
     if stored.get("sealed").is_some() {
         sealed::user_changes_password(net, sealed::PASSWORD, "second");
     }
+    meanwhile(net);
     // Unlike `start_again`, this keeps the gateways.
     net.run(&["down"]);
     net.run(&["up", "--detach"]);
@@ -115,6 +131,12 @@ async fn opens_whole(file: &str) {
     }
     if stored.get("batches").is_some() {
         batches::go_on(net);
+    }
+    if stored.get("work").is_some() {
+        work::goes_on(net);
+    }
+    if let Some(stored) = stored.get("pods") {
+        assert_eq!(shown::pods(net).unwrap()["services"], stored["services"]);
     }
     if let Some(stored) = stored.get("standby") {
         standby::can_be_used(net, stored);
@@ -138,7 +160,13 @@ async fn is_as_stored(net: &Testnet, stored: &Value) {
         for volume in further["volumes"].as_array_mut().unwrap() {
             volume[1]["canSetAside"] = volume[1]["bound"].clone();
         }
-        becomes("further", &further, || shown::further(net, period));
+        becomes("further", &further, || {
+            let mut now = shown::further(net, period)?;
+            if is_close(&now["savings"], &further["savings"]) {
+                now["savings"] = further["savings"].clone();
+            }
+            Some(now)
+        });
     }
     // The copy of the deleted application is removed at the site that was away.
     becomes("objects", &stored["objects"], || shown::objects(net));
@@ -147,6 +175,15 @@ async fn is_as_stored(net: &Testnet, stored: &Value) {
             becomes(key, stored, || read(net));
         }
     }
+}
+
+/// Whether all amounts are within a thousandth of the stored ones. A period that ends within an
+/// hour changes slightly while the sites account the rest of that hour.
+fn is_close(amounts: &Value, stored: &Value) -> bool {
+    stored.as_object().unwrap().iter().all(|(key, stored)| {
+        let both = amounts[key].as_f64().zip(stored.as_f64());
+        both.is_some_and(|(amount, stored)| (amount - stored).abs() <= stored / 1000.0)
+    })
 }
 
 fn now() -> Timestamp {

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::SOON;
 
 /// Longer than all tests, whose clock continues from the time of the archive.
-const LONG: Duration = Duration::from_secs(1000 * 3600);
+pub(super) const LONG: Duration = Duration::from_secs(1000 * 3600);
 const SHORT: Duration = Duration::from_secs(1);
 /// The namespace whose Jobs are placed by themselves, and its only allowed site.
 const LAB: (&str, &str) = ("lab", "dresden");

@@ -1,5 +1,7 @@
 //! Jobs that wait for a better hour, and one that has finished.
 
+use std::time::Duration;
+
 use krake_tests::apps::{ctl, ctl_with, node, until};
 use krake_tests::{Testnet, succeeded, wait_for};
 use serde_json::{Value, json};
@@ -14,12 +16,14 @@ const SUSPENDED: &str = "suspended";
 /// An application whose Job has waited and succeeded, and whose `ttlAfterFinished` runs.
 const FINISHED: &str = "finished";
 
-/// Writes a forecast whose best hours are a day away. Returns the `metric_sources` that read it.
-pub(super) fn publish_forecast(net: &Testnet) -> String {
-    let first = now().as_millis() / 3_600_000;
-    let times = Vec::from_iter((0..48).map(|hour| (first + hour) * 3600));
-    let values = Vec::from_iter((0..48).map(|hour| if hour < 24 { 1 } else { 4 }));
-    let file = net.directory().join("forecast.json");
+/// Writes a forecast for hours of this length, which begins with so many bad ones. Returns the
+/// `metric_sources` that read it.
+pub(super) fn publish_forecast(net: &Testnet, length: Duration, bad: i64) -> String {
+    let seconds = length.as_secs().cast_signed();
+    let first = now().as_millis() / 1000 / seconds;
+    let times = Vec::from_iter((0..48).map(|hour| (first + hour) * seconds));
+    let values = Vec::from_iter((0..48).map(|hour| if hour < bad { 1 } else { 4 }));
+    let file = net.directory().join(format!("forecast-{seconds}.json"));
     std::fs::write(&file, json!({"v": values, "t": times}).to_string()).unwrap();
     let metric = r#"metrics.heat_demand = {query = "$.v", time = "$.t"}"#;
     format!(r#"[{{type = "file", path = {file:?}, interval = "1s", {metric}}}]"#)

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::content::{self, app, settings};
 use super::shown::{self, pool};
-use super::{SHARDS, SHOWN, SOON, batches, jobs, now, sealed, standby};
+use super::{SHARDS, SHOWN, SOON, batches, jobs, now, sealed, standby, work};
 
 /// Ports above the system's range for outgoing connections, so that no other test uses them. The
 /// stored nodes try their old addresses, too. They listen on new ports, so tests can run in
@@ -27,6 +27,11 @@ const VALUES: usize = 160;
 const VALUE_BYTES: usize = 60_000;
 /// So many entries before a snapshot stay in the log. The large values must not be among them.
 const KEPT: usize = 250;
+/// The length of an hour at first.
+pub(super) const SHORT_HOUR: Duration = Duration::from_secs(2);
+const HOUR: Duration = Duration::from_secs(3600);
+/// The setting with the source of the forecast.
+const SOURCES: &str = "metric_sources";
 
 /// Changes the testnet's state for its next start.
 fn configure<T>(net: &Testnet, change: impl FnOnce(&mut State) -> T) {
@@ -35,7 +40,8 @@ fn configure<T>(net: &Testnet, change: impl FnOnce(&mut State) -> T) {
 }
 
 fn up(binaries: &Path) -> Testnet {
-    let settings = "--set testnet.hour=2s --set backends.mover_image=krake-node";
+    let hour = SHORT_HOUR.as_secs();
+    let settings = format!("--set testnet.hour={hour}s --set backends.mover_image=krake-node");
     // The testnet of 0.6.0 gives its gateways a certificate only with the demo, `shop`.
     let arguments = format!("--sites 3 --shards {SHARDS} --demo {settings}");
     let mut net = Testnet::up_from(binaries, &Vec::from_iter(arguments.split(' ')));
@@ -49,17 +55,29 @@ fn up(binaries: &Path) -> Testnet {
     net
 }
 
-/// Waits until the sites have accounted some hours, and returns the query for their report. Hours
-/// get their real length again at the next start, so that no record expires in a test.
+/// Waits until the sites have accounted some time, and returns the query for its report. They write
+/// every five minutes, and a report leaves out the short hours before a restart.
 fn account(net: &Testnet, since: Timestamp) -> String {
-    let until = now();
-    wait_for("the period is accounted", SOON, || {
-        let later = net.sites()[0].raw(&format!("/v1/report?since={until}"));
-        let later: Value = serde_json::from_slice(&later.stdout).ok()?;
-        (later["series"].as_array()?.len() > 5).then_some(())
+    let until = wait_for("some time is accounted", 12 * SOON, || {
+        let report = net.sites()[0].raw(&format!("/v1/report?since={since}"));
+        let report: Value = serde_json::from_slice(&report.stdout).ok()?;
+        let has_energy = report["total"]["actual"]["energyKwh"].as_f64() > Some(0.0);
+        let until = report["until"].as_str().filter(|_| has_energy);
+        until.map(str::to_owned)
     });
-    configure(net, |state| state.settings.remove("testnet.hour"));
     format!("since={since}&until={until}")
+}
+
+/// Restarts the testnet with short or real hours, and a forecast whose first hours are bad.
+fn restart_with_forecast(net: &mut Testnet, hour: Duration, bad: i64) {
+    let sources = jobs::publish_forecast(net, hour, bad);
+    configure(net, |state| {
+        state.settings.insert(SOURCES.to_owned(), sources);
+        if hour == HOUR {
+            state.settings.remove("testnet.hour");
+        }
+    });
+    net.start_again(&[]);
 }
 
 async fn put(pool: &CatalogPool, key: &str, value: Bytes) {
@@ -103,7 +121,7 @@ async fn finish(net: &Testnet, period: &str) -> Value {
         all[key] = wait_for(key, SOON, || read(net));
     }
     let objects = all["objects"].as_array_mut().unwrap();
-    objects.retain(|object| object[0] != "paris");
+    objects.retain(|object| object[0] != "paris" || object[2] == work::NIGHT.0);
     net.run(&["chaos", "kill", "paris"]);
     node(net).delete(&["applications", "leaves"]);
     all["catalog"] = wait_for("rest", SOON, || {
@@ -124,11 +142,15 @@ async fn make() {
     let wanted = std::env::var("KRAKE_STORE").expect("KRAKE_STORE=DIRECTORY-OF-BINARIES:FILE");
     let (binaries, file) = wanted.split_once(':').unwrap();
     let mut net = up(Path::new(binaries));
+    content::add_settings_and_a_lease(&net);
+    restart_with_forecast(&mut net, SHORT_HOUR, 0);
+    work::pause_a_job(&net);
+    // Hours get their real length, so that no record expires in a test.
+    restart_with_forecast(&mut net, HOUR, 24);
     let begun = now();
     for app in content::apps() {
         succeeded(&node(&net).apply(&app));
     }
-    content::add_settings_and_a_lease(&net);
     content::add_objects_slots_and_a_volume(&net);
     for name in ["web", "keeps", "once", "moves", "leaves", "exclusive"] {
         until(&net, name, "runs", |app| {
@@ -141,17 +163,15 @@ async fn make() {
     sealed::add(&net);
     fill(&net).await;
     runs_only_at(&net, "moves", "stockholm");
-    let period = account(&net, begun);
 
-    let (key, sources) = ("metric_sources", jobs::publish_forecast(&net));
-    configure(&net, |state| state.settings.insert(key.to_owned(), sources));
-    net.start_again(&[]);
     standby::add(&net);
     jobs::add(&net);
+    work::add(&net);
     batches::add(&net);
+    let period = account(&net, begun);
     let all = finish(&net, &period).await;
     // Without the forecast, later nodes cannot compute the plans of the Jobs. They must read them.
-    configure(&net, |state| state.settings.remove(key));
+    configure(&net, |state| state.settings.remove(SOURCES));
     std::fs::write(net.directory().join(SHOWN), format!("{all:#}")).unwrap();
     net.store(&Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(file));
 }

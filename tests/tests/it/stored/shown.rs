@@ -5,26 +5,29 @@ use krake_catalog_client::{CatalogPool, Endpoint};
 use krake_model::GroupId;
 use krake_tests::apps::node;
 use krake_tests::{Site, Testnet, succeeded};
+use krake_workload::list;
 use serde_json::{Value, json};
 
-use super::{PLAIN, SHARDS, SOON, batches, jobs, sealed, standby};
+use super::{PLAIN, SHARDS, SOON, batches, jobs, sealed, standby, work};
 
 /// Reads a part of the state. `None` while the federation does not answer.
 type Reader = fn(&Testnet) -> Option<Value>;
 
 /// The parts that earlier versions lack, by their keys in the stored file.
-pub(super) const FEATURES: [(&str, Reader); 7] = [
+pub(super) const FEATURES: [(&str, Reader); 9] = [
     ("batches", batches::shown),
     ("custom", custom_kind),
     ("defaults", defaults),
     ("https", https_hosts),
     ("jobs", jobs::shown),
+    ("pods", pods),
     ("sealed", sealed::shown),
     ("standby", standby::shown),
+    ("work", work::shown),
 ];
 
 /// Applications, placements and events. The sealed namespace is left out, because the test changes
-/// it.
+/// it. So is that of the paused Job, whose site was away when the federation was stored.
 pub(super) fn catalog(site: &Site) -> Option<Value> {
     let only = |object: &Value, fields: &[&str]| -> Value {
         let fields = fields
@@ -45,21 +48,23 @@ pub(super) fn catalog(site: &Site) -> Option<Value> {
         "generation",
         "labels",
     ];
-    let list = |plural: &str| {
+    let all = |plural: &str| {
         let items = site.get(&[plural, "-A"])?["items"].as_array()?.clone();
-        let is_ordinary = |item: &Value| item["metadata"]["namespace"] != sealed::NAMESPACE;
+        let is_ordinary = |item: &Value| {
+            let namespace = &item["metadata"]["namespace"];
+            namespace != sealed::NAMESPACE && namespace != work::NIGHT.0
+        };
         Some(items.into_iter().filter(is_ordinary))
     };
-    let apps = list("applications")?.map(|app| {
+    let apps = all("applications")?.map(|app| {
         json!({"metadata": only(&app["metadata"], &named), "spec": app["spec"],
             "phase": app["status"]["phase"], "copies": copies(&app)})
     });
-    let placements = list("placements")?.map(|placement| {
+    let placements = all("placements")?.map(|placement| {
         json!({"name": placement["metadata"]["name"], "copies": copies(&placement),
             "history": placement["status"]["history"]})
     });
-    let events =
-        list("events")?.map(|event| only(&event, &["involvedObject", "reason", "message"]));
+    let events = all("events")?.map(|event| only(&event, &["involvedObject", "reason", "message"]));
     Some(json!({
         "apps": apps.collect::<Vec<_>>(),
         "placements": placements.collect::<Vec<_>>(),
@@ -87,6 +92,27 @@ pub(super) fn objects(net: &Testnet) -> Option<Value> {
     }
     found.sort_by_key(Value::to_string);
     Some(found.into())
+}
+
+/// The uids of the running pods of services, and of Jobs: they must not be made anew. Movers are
+/// left out. So are the exclusive application and the paused Job, whose lease and pause have ended
+/// since they were stored.
+pub(super) fn pods(net: &Testnet) -> Option<Value> {
+    let (mut services, mut jobs) = (Vec::new(), Vec::new());
+    for site in net.sites() {
+        for pod in list(&site.cluster_get(&["pods", "-A"])?, "items") {
+            let (metadata, spec) = (&pod["metadata"], &pod["spec"]);
+            let is_left_out = metadata["labels"]["krake.dev/transfer"].is_string()
+                || metadata["namespace"] == work::NIGHT.0
+                || spec.to_string().contains("KRAKE_EPOCH");
+            if pod["status"]["phase"] == "Running" && !is_left_out {
+                let ends = spec["restartPolicy"] == "Never";
+                let own = if ends { &mut jobs } else { &mut services };
+                own.push(json!([site.name, metadata["name"], metadata["uid"]]));
+            }
+        }
+    }
+    Some(json!({"services": services, "jobs": jobs}))
 }
 
 /// Users, their permissions, quotas and metrics.

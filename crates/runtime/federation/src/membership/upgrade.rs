@@ -180,8 +180,8 @@ mod tests {
         );
         assert_eq!(known(Reply::NewestLevel(3)), [true, true, false]);
         assert!(
-            !shows_level(&Reply::NewestLevel(4), NEWEST),
-            "0.7.0 is too old"
+            !shows_level(&Reply::NewestLevel(5), NEWEST),
+            "0.8.0 is too old"
         );
     }
 }

@@ -11,6 +11,7 @@ pub(crate) mod jobs;
 pub(crate) mod network;
 pub(crate) mod nodes;
 pub(crate) mod pods;
+mod revisions;
 pub(crate) mod router;
 pub(crate) mod sets;
 

@@ -14,7 +14,7 @@ use super::super::object::{
     resource, share, short_hash, text, uid,
 };
 use super::super::view::View;
-use super::{Clock, Outcome, Write, pod_of, pods, with_status};
+use super::{Clock, Outcome, Write, pod_of, pods, revisions, with_status};
 
 /// Label with the version of a pod of a `StatefulSet` or `DaemonSet`.
 pub(crate) const REVISION_LABEL: &str = "controller-revision-hash";
@@ -162,13 +162,25 @@ pub(crate) fn stateful_set(view: &View, key: &Key, set: &Value) -> Outcome {
     if !view.is_open(namespace(set)) {
         return outcome;
     }
+    outcome.writes.extend(revisions::keep(
+        view,
+        set,
+        (&revision, &revision),
+        &template,
+    ));
     let in_order = text(set, "/spec/podManagementPolicy") != "Parallel";
+    let partition = number(set, "/spec/updateStrategy/rollingUpdate/partition").unwrap_or(0);
+    let current = text(set, "/status/currentRevision");
+    let earlier = revisions::template(view, set, current);
     for number in first..first + wanted {
         let pod_name = format!("{}-{number}", name(set));
         match pods.get(&pod_name) {
             None => {
                 outcome.writes.extend(claims(view, set, &pod_name));
-                let pod = stateful_pod(set, &template, &pod_name, number, &revision);
+                let pod = match earlier.as_ref().filter(|_| number - first < partition) {
+                    Some(earlier) => stateful_pod(set, earlier, &pod_name, number, current),
+                    None => stateful_pod(set, &template, &pod_name, number, &revision),
+                };
                 let all = resource("", "persistentvolumeclaims");
                 let mut all = view.all_inside(&all, namespace(set));
                 if !all.any(|(_, claim)| is_dying(claim) && super::claims::mounts(&pod, claim)) {
@@ -193,12 +205,12 @@ pub(crate) fn stateful_set(view: &View, key: &Key, set: &Value) -> Outcome {
     };
     let mut by_number: Vec<&Arc<Value>> = pods.values().copied().collect();
     by_number.sort_by_key(|pod| std::cmp::Reverse(ordinal(pod)));
-    let partition = number(set, "/spec/updateStrategy/rollingUpdate/partition").unwrap_or(0);
     let by_hand = text(set, "/spec/updateStrategy/type") == "OnDelete";
     for pod in by_number {
         let excess = ordinal(pod) >= first + wanted || ordinal(pod) < first;
-        let old =
-            !by_hand && ordinal(pod) >= partition && label(pod, REVISION_LABEL) != Some(&revision);
+        let old = !by_hand
+            && ordinal(pod) - first >= partition
+            && label(pod, REVISION_LABEL) != Some(&revision);
         if !excess && !old {
             continue;
         }
@@ -342,6 +354,12 @@ pub(crate) fn daemon_set(view: &View, key: &Key, set: &Value) -> Outcome {
     status["numberReady"] = ready.into();
     status["observedGeneration"] = number(set, "/metadata/generation").unwrap_or(0).into();
     let mut outcome = with_status(key, set, status);
+    if view.is_open(namespace(set)) {
+        let own = format!("{}-{revision}", name(set));
+        outcome
+            .writes
+            .extend(revisions::keep(view, set, (&own, &revision), &template));
+    }
     let limit = set.pointer("/spec/updateStrategy/rollingUpdate/maxUnavailable");
     let mut budget = share(limit, wanted, "1", true).max(1) - (wanted - ready);
     let by_hand = text(set, "/spec/updateStrategy/type") == "OnDelete";

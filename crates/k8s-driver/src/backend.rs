@@ -33,6 +33,7 @@ mod objects;
 mod observe;
 mod origins;
 mod ownership;
+mod parking;
 mod places;
 mod plain;
 mod plain_kinds;
@@ -47,6 +48,7 @@ mod removal;
 mod restricted;
 mod rewriting;
 mod roles;
+mod rollouts;
 mod seals;
 mod sharing;
 mod traffic;
@@ -231,6 +233,10 @@ struct Inner {
     /// It is locked after `known`.
     departed: Mutex<accounts::Departed>,
     withheld: Mutex<roles::Withheld>,
+    /// The parked objects of each application. It is locked after `known`.
+    parking: Mutex<BTreeMap<AppUid, parking::Parking>>,
+    /// The workloads whose rollouts may be held. It is locked after `known`.
+    rollouts: Mutex<BTreeMap<AppUid, rollouts::Rollouts>>,
     /// The finding about each application that has an earlier use of a restricted field.
     tolerated: Mutex<BTreeMap<AppUid, String>>,
     namespaces: Mutex<BTreeSet<String>>,

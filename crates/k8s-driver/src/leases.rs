@@ -127,7 +127,7 @@ fn restart_of(object: &Value) -> Option<Value> {
 }
 
 /// Finds an object of the application.
-async fn find(
+pub(crate) async fn find(
     cluster: &Cluster,
     uid: AppUid,
     namespace: &str,
@@ -189,6 +189,16 @@ pub(crate) async fn stop(
     namespace: &str,
     objects: &[ObjectRef],
 ) -> Result<(), BackendError> {
+    halt(cluster, (uid, namespace), objects, true).await
+}
+
+/// The same, but the runs of CronJobs end only with `ends_runs`.
+pub(crate) async fn halt(
+    cluster: &Cluster,
+    (uid, namespace): (AppUid, &str),
+    objects: &[ObjectRef],
+    ends_runs: bool,
+) -> Result<(), BackendError> {
     change_all(objects, |object| async move {
         let Some((api, found)) = find(cluster, uid, namespace, object).await? else {
             return Ok(());
@@ -206,7 +216,7 @@ pub(crate) async fn stop(
             }
         }
         match object.kind.as_str() {
-            "CronJob" => end_jobs(cluster, namespace, &found["metadata"]["uid"]).await,
+            "CronJob" if ends_runs => end_jobs(cluster, namespace, &found["metadata"]["uid"]).await,
             "StatefulSet" => end_pods(cluster, namespace, &found).await,
             _ => Ok(()),
         }
@@ -294,18 +304,21 @@ async fn end_jobs(cluster: &Cluster, namespace: &str, owner: &Value) -> Result<(
 }
 
 /// Starts stopped objects again, with as many pods as before. Deleted ones have to be applied.
+/// `adjust` may change the patch of each.
 pub(crate) async fn restart(
     cluster: &Cluster,
-    uid: AppUid,
-    namespace: &str,
+    (uid, namespace): (AppUid, &str),
     objects: &[ObjectRef],
+    adjust: &(dyn Fn(&ObjectRef, &mut Value) + Sync),
 ) -> Result<(), BackendError> {
     change_all(objects, |object| async move {
         let found = find(cluster, uid, namespace, object).await?;
-        let Some((api, patch)) = found.and_then(|(api, found)| Some((api, restart_of(&found)?)))
+        let Some((api, mut patch)) =
+            found.and_then(|(api, found)| Some((api, restart_of(&found)?)))
         else {
             return Ok(());
         };
+        adjust(object, &mut patch);
         let what = format!("starting {object}");
         let merge = async |patch: &Value| {
             write(

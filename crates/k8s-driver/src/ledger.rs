@@ -36,6 +36,11 @@ impl ObjectRef {
         JobKind::named(&self.api_version, &self.kind) == Some(kind)
     }
 
+    /// Whether only its operator knows if it has work with an end.
+    pub(crate) fn is_unknown(&self) -> bool {
+        krake_workload::jobs::operated::is_unknown(&self.api_version, &self.kind)
+    }
+
     /// Its kind and name, such as `Job/train`.
     pub(crate) fn title(&self) -> String {
         format!("{}/{}", self.kind, self.name)

@@ -40,7 +40,7 @@ pub(crate) enum Account {
 pub(crate) struct Metered {
     pub(crate) account: Account,
     pub(crate) job: Option<String>,
-    /// Its namespace and owners, while it runs, if it has owners and does not always restart.
+    /// Its namespace and owners, if it has owners and does not always restart.
     pub(crate) runs_once: Option<Box<ObjectMeta>>,
     pub(crate) requests: Resources,
     pub(crate) devices: Vec<(Arc<str>, u64)>,
@@ -216,7 +216,7 @@ impl Meter {
 
     fn end(&mut self, id: u64, at: Timestamp, now: Timestamp) {
         if let Some(pod) = self.pods.get_mut(&id).filter(|pod| pod.to.is_none()) {
-            (pod.to, pod.runs_once) = (Some(at.max(pod.from)), None);
+            pod.to = Some(at.max(pod.from));
             self.ended.push_back((now, id));
         }
     }

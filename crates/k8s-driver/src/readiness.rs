@@ -9,7 +9,7 @@
 //! | a Job that runs | ready | not ready, but it counts as working |
 //! | a Pod that failed | ready | broken |
 //! | a claim without a volume | not ready | ready: its first pod says what is missing |
-//! | a paused Deployment | not ready | ready, if the pods that it has are available |
+//! | a paused Deployment | not ready | ready, if enough pods of any version are available |
 
 use krake_model::Viewed as _;
 use krake_workload::jobs::{JobEnd, JobKind, JobView};
@@ -250,7 +250,11 @@ fn deployment(object: &Value) -> Health {
     let available = number(object, "/status/availableReplicas").unwrap_or(0);
     if object.pointer("/spec/paused") == Some(&Value::Bool(true)) {
         // Its user has stopped the rollout, and nothing more comes.
-        let health = counted(available, wanted.min(total), observed(object), "pods");
+        let mut health = counted(available, wanted, observed(object), "pods");
+        if total == 0 && wanted > 0 {
+            let why = "it is paused and has no pods; `kubectl rollout resume` creates them";
+            health.message = Some(why.to_owned());
+        }
         return unless_refused(object, health);
     }
     let current = observed(object) && updated >= wanted && total <= wanted.min(updated);
@@ -602,7 +606,8 @@ mod tests {
             (apps, "Deployment", &two, sets(2, 2), true),
             (apps, "Deployment", &two, sets(2, 1), false),
             (apps, "Deployment", &two, sets(3, 3), false),
-            (apps, "Deployment", &paused, sets(0, 0), true),
+            (apps, "Deployment", &paused, sets(0, 0), false),
+            (apps, "Deployment", &paused, sets(2, 2), true),
             (apps, "Deployment", &paused, sets(2, 1), false),
             (apps, "StatefulSet", &two, sets(2, 2), true),
             (apps, "StatefulSet", &two, sets(3, 3), false),

@@ -28,7 +28,6 @@ use krake_model::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::appraisal::{Appraisal, Entry};
-use crate::decide::Activity;
 use crate::decide::preference::{home, is_at_home, rank};
 use crate::decide::{Problem, SiteState, depends_on_load};
 use crate::swap::{Swaps, Vacancy};
@@ -85,12 +84,7 @@ pub fn may_be_displaced(problem: &Problem) -> bool {
 
 /// Whether an application may leave a site that can run it.
 fn may_move(problem: &Problem) -> bool {
-    let needs = &problem.needs;
-    let is_fixed = needs.has_data
-        || problem.has_pending_job()
-        || problem.has_ended
-        || problem.activity == Activity::RunsJobs;
-    !is_fixed && problem.policy.migration_enabled != Some(false)
+    problem.loses_nothing() && !problem.has_ended && problem.policy.migration_enabled != Some(false)
 }
 
 /// A place to which an application could go if it had to leave its site.

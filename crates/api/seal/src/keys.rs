@@ -121,6 +121,18 @@ impl Keys {
         Some(format!("{PREFIX}{}", STANDARD.encode(all)))
     }
 
+    /// Seals the pod template of a workload, which travels in records that no holder signs.
+    pub fn seal_template(&self, workload: &str, template: &Value) -> Value {
+        let named = serde_json::json!({"workload": workload, "template": template});
+        self.seal("template", &named).into()
+    }
+
+    /// The template, if a holder has sealed it for this workload.
+    pub fn open_template(&self, workload: &str, sealed: &Value) -> Option<Value> {
+        let mut named = self.open(sealed)?;
+        (named["workload"] == workload).then(|| named["template"].take())
+    }
+
     /// Opens what [`Self::seal`] has made. `None` for any other value.
     pub(crate) fn open(&self, value: &Value) -> Option<Value> {
         let all = STANDARD

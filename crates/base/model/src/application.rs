@@ -305,7 +305,8 @@ pub struct RescheduleSpec {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum MigrationStrategy {
-    /// The old copy is deleted when the new one has been ready for `overlap`.
+    /// The old copy is deleted when the new one has been ready for `overlap`. The pods of
+    /// StatefulSets, and of Deployments with `Recreate`, stop before they start elsewhere.
     #[default]
     Surge,
     /// The old copy is deleted before the new one starts.
@@ -319,18 +320,21 @@ pub struct MigrationSpec {
     /// Whether the application may move while its site is available. With `false`, it leaves only a
     /// site that cannot run it. `failover` decides separately about lost sites.
     ///
-    /// Default: `true`, with two exceptions. An application with a Job, which would start again
-    /// from the beginning, moves only if it cannot stay. An application with volumeClaimTemplates
+    /// Default: `true`, with two exceptions. An application with a running Job, which would start
+    /// over, moves only if it cannot stay. An application with volumeClaimTemplates
     /// or a PersistentVolumeClaim stays, unless it has `data: copy`. With `true`, it restarts
     /// elsewhere with empty volumes, and the old site keeps the old ones.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub enabled: Option<bool>,
     /// The order in which the old copy is deleted and the new one starts. Default: `surge`, and
-    /// `recreate` with `failover.mode: exclusive`.
+    /// `recreate` with `failover.mode: exclusive`. An application with a StatefulSet, or with a
+    /// Deployment with `Recreate`, moves for a better score only if this field is set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub strategy: Option<MigrationStrategy>,
     /// How long the new copy may take to become ready before the move is given up. Default:
-    /// `5m`, unless the nodes are configured otherwise, and at least `15m` with virtual machines.
+    /// `5m`, unless the nodes are configured otherwise, plus the time of the longest startup probe.
+    /// The default is at least the longest `progressDeadlineSeconds`, and `15m` with virtual
+    /// machines. The time begins again with each pod of an ordered StatefulSet.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ready_timeout: Option<String>,
     /// How long both copies run after the new one has become ready, with the strategy `surge`. If
@@ -461,6 +465,9 @@ pub struct ApplicationStatus {
     /// Its Jobs that may wait, with the newest such run of each CronJob.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub jobs: Vec<JobStatus>,
+    /// How far its CronJobs are in their schedules, by names such as `CronJob/backup`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub schedules: BTreeMap<String, crate::controllers::Schedule>,
     /// Since when all its Jobs have succeeded, if it has `ttlAfterFinished`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub finished_at: Option<Timestamp>,

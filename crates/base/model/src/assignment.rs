@@ -13,6 +13,7 @@ use serde_json::Value;
 use crate::application::{CopyRole, CopyState};
 use crate::cause::{Cause, Warning};
 use crate::continuity::{Lineage, Unready};
+use crate::controllers::{AwaitedWork, HeldRollout, Schedule, Singletons};
 use crate::decision::Target;
 use crate::jobs::{JobStatus, Submission};
 use crate::loss::Loss;
@@ -77,6 +78,12 @@ pub struct Assigned {
     /// Where its volumes are being copied to: for a move, and for its standby.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub transfers: Vec<Transfer>,
+    /// Which copy may run the singletons, while a move is under way.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub singletons: Option<Box<Singletons>>,
+    /// The work for which the outgoing copy at a lost site is kept.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub awaited: Option<Box<AwaitedWork>>,
 }
 
 impl Assigned {
@@ -95,6 +102,8 @@ impl Assigned {
             carry_over: Box::default(),
             variant: None,
             transfers: Vec::new(),
+            singletons: None,
+            awaited: None,
         }
     }
 
@@ -144,8 +153,7 @@ pub struct CarryOver {
     /// The revision that runs instead of the newest one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fallback: Option<Fallback>,
-    /// Digests of the run-once Jobs that have completed, and of all that have ended on copied data.
-    /// New copies leave them out.
+    /// Digests of the work that has ended in earlier copies. New copies leave it out.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub completed: BTreeSet<String>,
     /// The copies that never became ready, since the last one that did.
@@ -179,6 +187,12 @@ pub struct CarryOver {
     /// The windows of the Jobs that may wait, by their names. A failover does not prolong them.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub jobs: BTreeMap<String, Submission>,
+    /// The pods of the workloads whose rollouts may be held, by their titles.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub rollouts: BTreeMap<String, HeldRollout>,
+    /// How far its CronJobs were when this was written, by their titles.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub schedules: BTreeMap<String, Schedule>,
 }
 
 impl CarryOver {
@@ -328,6 +342,21 @@ pub struct CopyReport {
     /// Digests of the manifests of its Jobs that have completed.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub completed: BTreeSet<String>,
+    /// Digests of its custom objects of unknown kinds whose work has ended.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub ended: BTreeSet<String>,
+    /// The pods of its workloads whose rollouts may be held, as far as the site knows them now.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub rollouts: BTreeMap<String, HeldRollout>,
+    /// How far its CronJobs are, by their titles.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub schedules: BTreeMap<String, Schedule>,
+    /// It has stopped its singletons as far as the assignment says.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_parked: bool,
+    /// Hooks have to end before its other objects are applied.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_hooks: bool,
     /// The number of pods of each DaemonSet, such as `DaemonSet/log`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub daemons: BTreeMap<String, u32>,
@@ -375,6 +404,7 @@ impl ObjectReport {
             || self.status["phase"] == "Failed"
             || (self.status["jobDeploymentStatus"].as_str())
                 .is_some_and(|it| it.ends_with("Failed"))
+            || crate::jobs::is_aborted(&self.status)
     }
 }
 
@@ -412,6 +442,11 @@ impl CopyReport {
             volumes: BTreeMap::new(),
             origin: None,
             completed: BTreeSet::new(),
+            ended: BTreeSet::new(),
+            rollouts: BTreeMap::new(),
+            schedules: BTreeMap::new(),
+            is_parked: false,
+            awaits_hooks: false,
             daemons: BTreeMap::new(),
             objects: BTreeMap::new(),
             jobs: Vec::new(),

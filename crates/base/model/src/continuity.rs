@@ -21,6 +21,12 @@ pub struct Unready {
     /// When it became unready, lost its last ready pod, or got its first. Only a status has this.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub since: Option<Timestamp>,
+    /// When it began, if it is work that runs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub started: Option<Timestamp>,
+    /// Whether it is work that allows no retry.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_one_try: bool,
     /// Whether pods of an earlier revision run in its place, or until it has ended.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_outdated: bool,

@@ -53,10 +53,14 @@ impl JobKind {
         }
     }
 
-    /// The kind with this name. Other API groups have kinds that are called `Job`, too.
+    /// The kind with this name, in any version of its group. Other API groups have kinds that are
+    /// called `Job`, too.
     pub fn named(api_version: &str, name: &str) -> Option<Self> {
+        fn group(api_version: &str) -> &str {
+            api_version.split_once('/').map_or("", |(group, _)| group)
+        }
         let mut all = Self::ONCE.into_iter().chain([Self::CronJob]);
-        all.find(|kind| (kind.name(), kind.api_version()) == (name, api_version))
+        all.find(|kind| kind.name() == name && group(kind.api_version()) == group(api_version))
     }
 
     /// The kind of an object.
@@ -73,7 +77,7 @@ impl JobKind {
             .find(|kind| kind.name().eq_ignore_ascii_case(word))
     }
 
-    /// Its `apiVersion`.
+    /// Its usual `apiVersion`.
     pub const fn api_version(self) -> &'static str {
         self.names()[0]
     }
@@ -123,6 +127,13 @@ impl JobKind {
             .find_map(|kind| Some((kind, kind.name_in(label)?)));
         found.unwrap_or((Self::Job, label))
     }
+}
+
+/// Whether this is the status of a RayJob that KubeRay calls `Complete`, although its task was
+/// stopped or has failed.
+pub fn is_aborted(status: &Value) -> bool {
+    status["jobDeploymentStatus"] == "Complete"
+        && matches!(status["jobStatus"].as_str(), Some("STOPPED" | "FAILED"))
 }
 
 /// The title for a [label](JobKind::label).

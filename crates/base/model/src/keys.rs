@@ -71,8 +71,8 @@ macro_rules! keys {
 keys! {
     /// The keys that users set.
     OF_USERS {
-        RUN_ONCE("krake.dev/run-once", "Job", User(Mark)):
-            "it [does not run again](lifecycle.md#jobs) at another site",
+        RUN_ONCE("krake.dev/run-once", "Job", User(Text("`\"true\"`, `\"false\"`"))):
+            "it [never runs again](jobs.md#when-its-application-moves), or runs at each new site",
         PRIORITY("krake.dev/priority", "Job, Application", User(Number)):
             "higher ones of a namespace [start first](../jobs.md#the-order-of-jobs); the default \
             is 0",
@@ -206,7 +206,11 @@ keys! {
             "the guard watches it",
         // An object without a number of pods has a word instead.
         STOPPED("krake.dev/stopped", "stopped workload", Reserved(Annotation)):
-            "its number of pods before its lease ended",
+            "its number of pods before its lease ended, or before a move stopped it",
+        STEP("krake.dev/step", "workload with a held rollout", Krake(Annotation)):
+            "how far the site is in [creating its pods](lifecycle.md#held-rollouts)",
+        SCHEDULE("krake.dev/schedule", "CronJob", Krake(Annotation)):
+            "how far it was [at its last site](lifecycle.md#cronjobs)",
         WAITING("krake.dev/waiting", "suspended Job", Reserved(Label)):
             "it waits for [a better hour](../jobs.md), or for its turn; `false` on a run of a CronJob \
             that has had its turn",

@@ -22,6 +22,7 @@ pub mod codec;
 pub mod command;
 pub mod condition;
 pub mod continuity;
+pub mod controllers;
 pub mod decision;
 pub mod epoch;
 pub mod forecast;

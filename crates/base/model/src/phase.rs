@@ -68,6 +68,10 @@ impl Phase {
             variant: _,
             // The application is `Running` during a precopy, and `Stopping` during the last pass.
             transfers: _,
+            // The singletons change their copy within any phase.
+            singletons: _,
+            // The application is `Surging` meanwhile.
+            awaited: _,
         } = assign;
         let (mut new, mut old) = (None, None);
         for copy in copies {

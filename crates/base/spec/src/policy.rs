@@ -11,6 +11,7 @@ use krake_model::application::{
 use krake_model::metric::DEFAULT_STICKINESS;
 use krake_workload::machines::is_machine;
 use krake_workload::needs::{self, Needs};
+use krake_workload::startup::time_to_start;
 use serde_json::Value;
 
 use crate::check::{Check, FieldError, check_weights, shortened};
@@ -232,9 +233,10 @@ pub fn resolve(
 }
 
 fn default_ready_timeout(manifests: &[Value], default: Duration) -> Duration {
+    let stated = time_to_start(manifests, default);
     match manifests.iter().any(is_machine) {
-        true => default.max(MACHINES_READY_TIME),
-        false => default,
+        true => stated.max(MACHINES_READY_TIME),
+        false => stated,
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod ended;
 pub mod indexes;
+pub mod operated;
 pub mod parts;
 pub mod peers;
 mod progress;
@@ -15,7 +16,7 @@ use std::time::Duration;
 
 use krake_model::ApplicationSpec;
 use krake_model::Viewed as _;
-use krake_model::keys::PLACED;
+use krake_model::keys::{PLACED, RUN_ONCE};
 use serde_json::Value;
 
 pub use self::ended::ended_on;
@@ -113,6 +114,17 @@ pub fn is_lasting_pod(object: &Value) -> bool {
 /// plain Job or Pod.
 pub fn is_not_repeated(manifest: &Value) -> bool {
     is_run_once(manifest) || is_shipped(manifest) && has_end(manifest)
+}
+
+/// Whether its user wants a Job to run at each new site.
+pub fn is_repeated(manifest: &Value) -> bool {
+    crate::annotations::flag(manifest, RUN_ONCE) == Ok(Some(false))
+}
+
+/// Whether an object has an end, or is of a kind whose operator may run work with an end.
+pub fn may_end(manifest: &Value) -> bool {
+    let api_version = manifest["apiVersion"].as_str().unwrap_or_default();
+    has_end(manifest) || operated::is_unknown(api_version, manifest.view().kind().1)
 }
 
 /// Whether this is a Job of a kind that runs once, or any Pod.

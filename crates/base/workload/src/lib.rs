@@ -14,6 +14,7 @@ pub mod jobs;
 #[cfg(test)]
 mod long_inputs;
 pub mod machines;
+pub mod moving;
 pub mod needs;
 pub mod offers;
 pub mod outage;
@@ -25,10 +26,12 @@ pub mod priority;
 pub mod requests;
 pub mod reserved;
 pub mod restricted;
+pub mod rollouts;
 pub mod scalers;
 pub mod secrets;
 pub mod services;
 pub mod shipped;
+pub mod startup;
 pub mod variant;
 
 use std::collections::HashMap;

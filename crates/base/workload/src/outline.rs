@@ -1,15 +1,18 @@
 //! What an owner has to know of manifests. It is much smaller than they are.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use krake_model::Viewed as _;
 use serde_json::Value;
 
 use crate::data::Claims;
-use crate::hooks::Chart;
-use crate::jobs::{JobOutline, Schedule, has_end, is_not_repeated};
-use crate::shipped::is_refused;
+use crate::hooks::{Chart, HOOK};
+use crate::jobs::parts::is_part;
+use crate::jobs::{JobOutline, Schedule, has_end, is_lasting_pod, is_not_repeated};
+use crate::jobs::{is_repeated, may_end};
+use crate::moving::Moving;
+use crate::shipped::{is_refused, is_shipped};
 use crate::{custom, outage};
 use crate::{digest, full_names, history, pods, title};
 
@@ -26,6 +29,14 @@ pub struct Outline {
     pub claims: Claims,
     /// Digests of the Jobs that must not run again at another site.
     pub run_once: BTreeSet<String>,
+    /// The other Jobs and Pods that run again only on empty volumes: their titles by their digests.
+    pub set_up: BTreeMap<String, String>,
+    /// The same for its custom objects of unknown kinds, which never run again after an end.
+    pub operated: BTreeMap<String, String>,
+    /// Whether it is a part of an array.
+    pub is_part: bool,
+    /// What else decides about its moves.
+    pub moving: Moving,
     /// Its Jobs and Pods, if it has data.
     pub runs: Vec<RunOutline>,
     /// Its Jobs.
@@ -81,7 +92,17 @@ impl Outline {
             .filter(|_| with_pods.all(is_refused));
         let qualified =
             |one: &Value| format!("{}/{}", custom::qualified_kind(one), one.view().name());
+        let once = |is_meant: fn(&Value) -> bool| {
+            let all = manifests.iter().filter(|one| is_meant(one));
+            let all = all.filter(|one| !is_repeated(one) && !is_not_repeated(one));
+            let all = all.filter(|one| is_shipped(one) || !one.view().has(HOOK));
+            all.map(|one| (digest(one), title(one))).collect()
+        };
         Self {
+            set_up: once(|one| has_end(one) && !is_lasting_pod(one)),
+            operated: once(|one| may_end(one) && !has_end(one)),
+            is_part: manifests.iter().any(is_part),
+            moving: Moving::of(manifests),
             runs: runs_of(if claims.has_data() { manifests } else { &[] }),
             refused: refused.map(qualified).collect(),
             refused_workload: outage::cause(manifests, is_refused).or(only).map(qualified),

@@ -9,7 +9,7 @@ use krake_model::several::{Bundle, Override, Variant};
 use serde_json::{Value, json};
 
 use crate::history::digest_of;
-use crate::jobs::{has_end, is_single};
+use crate::jobs::{is_single, may_end};
 use crate::needs::kind_of;
 use crate::pods::pods_of;
 use crate::{digest, list, patch, title};
@@ -39,10 +39,10 @@ pub fn source_digest(manifest: &Value) -> String {
     noted.map_or_else(|| digest(manifest), str::to_owned)
 }
 
-/// The manifests without the Jobs and Pods that have these digests in their application.
+/// The manifests without the objects that have these digests in their application.
 pub fn without_ended(manifests: &[Value], ended: &BTreeSet<String>) -> Vec<Value> {
     let is_open =
-        |one: &&Value| ended.is_empty() || !has_end(one) || !ended.contains(&source_digest(one));
+        |one: &&Value| ended.is_empty() || !may_end(one) || !ended.contains(&source_digest(one));
     manifests.iter().filter(is_open).cloned().collect()
 }
 
@@ -78,6 +78,25 @@ pub fn render(
         manifest
     };
     own.map(render).collect()
+}
+
+/// Gives a template from another site the name of the site that `own` was rendered for.
+pub(crate) fn rename_site(manifest: &mut Value, own: &Value) {
+    let containers = list(&own["spec"]["template"]["spec"], "containers").iter();
+    let mut variables = containers.flat_map(|container| list(container, "env"));
+    let Some(named) = variables.find(|variable| variable["name"] == SITE) else {
+        return;
+    };
+    for key in ["containers", "initContainers"] {
+        let containers = manifest.pointer_mut(&format!("/spec/template/spec/{key}"));
+        let containers = containers.and_then(Value::as_array_mut).into_iter();
+        let variables = containers
+            .flatten()
+            .filter_map(|container| container.get_mut("env")?.as_array_mut());
+        for variable in variables.flatten().filter(|one| one["name"] == SITE) {
+            variable.clone_from(named);
+        }
+    }
 }
 
 /// The variable comes first, so that other variables can refer to it.

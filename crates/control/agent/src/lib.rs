@@ -14,6 +14,7 @@
 //!
 //! The simulation in `krake-owner` runs this crate together with that one, under faults.
 
+pub mod continuation;
 pub mod custody;
 pub mod jobs;
 pub mod machine;

@@ -20,6 +20,7 @@ use krake_workload::shipped::{is_shipped, origin};
 use krake_workload::variant::{render, source_digest};
 use serde_json::Value;
 
+use crate::continuation::Continuation;
 use crate::jobs::JobWindows;
 use crate::origins::Told;
 use crate::volumes::{Disposal, Reuse};
@@ -130,6 +131,8 @@ pub struct Run {
     pub holds_runs: bool,
     /// Whether a copy at another site is about to replace it.
     pub is_outgoing: bool,
+    /// What it takes over from other copies, and leaves to them.
+    pub continuation: Continuation,
     /// What the catalog says about its Jobs that may wait.
     pub jobs: JobWindows,
     /// The weights of its spec. `None`: those of the federation.
@@ -310,6 +313,7 @@ impl Records {
         let mut needs = needs_of(&assignment.manifests).unwrap_or_default();
         needs.has_data |= application.has_claims;
         Order::Run(Box::new(Run {
+            continuation: Continuation::of(assign, self.own, &assignment.manifests),
             assignment,
             failover: failover_mode(&application.spec, &needs),
             replicas: if is_active {
@@ -334,7 +338,7 @@ impl Records {
     }
 }
 
-/// The manifests of the assigned revision, without the run-once Jobs that have completed elsewhere.
+/// The manifests of the assigned revision, without the work that has ended or still runs elsewhere.
 pub(crate) fn manifests(
     application: &Application,
     assign: &Assigned,
@@ -364,6 +368,9 @@ pub(crate) fn manifests(
                 .contains(&source_digest(manifest))
                 || obeyed.is_some_and(|obeyed| obeyed.manifests.contains(manifest))
         });
+    }
+    if let Some(awaited) = &assign.awaited {
+        manifests.retain(|manifest| !awaited.titles.contains(&krake_workload::title(manifest)));
     }
     manifests
 }

@@ -9,7 +9,7 @@ use krake_model::assignment::{CopyReport, ReportedState};
 use krake_model::cause::Cause;
 use krake_model::continuity::{Unready, UnreadyState};
 use krake_workload::data::Claims;
-use krake_workload::jobs::has_end;
+use krake_workload::jobs::may_end;
 use krake_workload::variant::source_digest;
 use krake_workload::{digest, title};
 use serde_json::json;
@@ -89,6 +89,8 @@ impl Reports<'_> {
                 .iter()
                 .map(|job| self.source_of(job))
                 .collect(),
+            ended: (observed.ended.iter().map(|one| self.source_of(one))).collect(),
+            schedules: observed.schedules.clone(),
             objects: observed.objects.clone(),
             unready: self.unready(observed),
             cause: observed.message.is_some().then_some(observed.cause),
@@ -130,7 +132,7 @@ impl Reports<'_> {
 
     /// The digest that an applied manifest has in the application.
     fn source_of(self, applied: &str) -> String {
-        let mut jobs = self.assignment.manifests.iter().filter(|one| has_end(one));
+        let mut jobs = self.assignment.manifests.iter().filter(|one| may_end(one));
         let job = jobs.find(|manifest| digest(manifest) == applied);
         job.map_or_else(|| applied.to_owned(), source_digest)
     }

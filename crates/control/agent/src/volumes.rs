@@ -574,7 +574,7 @@ mod tests {
             status: &serde_json::from_value(status.clone()).unwrap(),
             has_machines: volume.keeping.source.starts_with("VirtualMachine/"),
         };
-        let app = Some(app).filter(|_| status["phase"] != "Deleting");
+        let app = (status["phase"] != "Deleting").then_some(app);
         review((target().node, volume), app, false, retention, day(90)).until
     }
 

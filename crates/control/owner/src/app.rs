@@ -22,6 +22,7 @@ use krake_workload::jobs::ttl_of;
 use krake_workload::needs::Needs;
 use krake_workload::outline::Outline;
 
+use crate::controllers::Inherited;
 use crate::slots::SlotOrder;
 use crate::{Memory, RevisionSummary};
 
@@ -44,6 +45,10 @@ pub struct StoredApp {
     pub policy: ResolvedPolicy,
     /// Its failover mode if a site finds data that the manifests do not show.
     pub(crate) mode_with_data: FailoverMode,
+    /// Whether its spec has a `migration.strategy`, and so accepts the outage of a move.
+    pub(crate) has_strategy: bool,
+    /// Whether its spec has a `failover.detectAfter`, which then counts for its work, too.
+    pub(crate) has_detect_after: bool,
     /// Whether its spec lets it leave its data behind.
     pub(crate) allows_empty_volumes: bool,
     /// Why its manifests rule out a copy of its volumes.
@@ -105,6 +110,8 @@ pub struct StoredApp {
     pub callees: BTreeSet<String>,
     /// Where the applications run that it wishes to be with, or apart from.
     pub neighbours: Neighbours,
+    /// What a slot takes over from the others.
+    pub(crate) inherited: Option<Arc<Inherited>>,
     /// What the coordinator wants, if this is one slot of an application at several sites.
     pub(crate) order: Option<Box<SlotOrder>>,
 }
@@ -131,6 +138,8 @@ impl StoredApp {
             ..Needs::default()
         };
         Self {
+            has_strategy: spec.migration.iter().any(|one| one.strategy.is_some()),
+            has_detect_after: spec.failover.iter().any(|one| one.detect_after.is_some()),
             may_queue: false,
             priority: priority_of(&spec.source.manifests),
             is_preemptible: is_preemptible(&app, &spec.source.manifests),
@@ -178,6 +187,7 @@ impl StoredApp {
             reach: None,
             callees: BTreeSet::new(),
             neighbours: Neighbours::new(),
+            inherited: None,
             order: None,
         }
     }
@@ -232,6 +242,12 @@ impl StoredApp {
     /// What its earlier copies have passed on.
     pub(crate) fn carry_over(&self) -> Option<&CarryOver> {
         self.assigned().map(|assign| &*assign.carry_over)
+    }
+
+    /// The outlines of the revisions that a copy may run.
+    pub(crate) fn outlines(&self) -> impl Iterator<Item = &Outline> + Clone {
+        let earlier = self.earlier.iter().map(|earlier| &earlier.outline);
+        std::iter::once(&self.outline).chain(earlier)
     }
 
     /// An assignment to change: the present one, or one without copies.

@@ -11,9 +11,8 @@ use krake_model::decision::Target;
 use krake_placement::decide::SiteState;
 use krake_spec::constraint::Constraint;
 
-use crate::restart::liveness_of;
 use crate::world::{Liveness, World};
-use crate::{Memory, StoredApp};
+use crate::{Memory, StoredApp, work};
 
 /// A reported silence counts up to this length, which is beyond every limit that can be set.
 const SILENCE_MAX: Duration = Duration::from_secs(365 * 86_400);
@@ -83,7 +82,7 @@ fn unreachable(
     world: &dyn World,
     target: &Target,
 ) -> Option<State> {
-    let liveness = liveness_of(&app.policy, world, target);
+    let liveness = work::liveness(app, memory, world, target);
     if liveness == Liveness::Lost {
         return Some(State::NodeLost);
     }
@@ -91,7 +90,7 @@ fn unreachable(
     let mut backends = sites.clone().filter(|site| site.target.node == target.node);
     let is_reported = match sites.find(|site| site.target == *target) {
         Some(site) if site.is_silent() => {
-            let limit = patience(app, world, target);
+            let limit = patience(app, memory, world, target);
             // Without its node, it is not known whether the cluster is still silent.
             // Nothing could stop the pods of an exclusive application there, so it stays.
             let is_lost = liveness == Liveness::Alive
@@ -118,11 +117,13 @@ pub(crate) fn is_emptied(world: &dyn World, target: &Target) -> bool {
 
 /// How long the cluster of a copy may be silent before it counts as lost. An operator who empties a
 /// site does not wait for its cluster.
-fn patience(app: &StoredApp, world: &dyn World, target: &Target) -> Duration {
+fn patience(app: &StoredApp, memory: &Memory, world: &dyn World, target: &Target) -> Duration {
     if is_emptied(world, target) {
         app.policy.detect_after
     } else {
-        app.policy.detect_after.max(world.lost_after(target))
+        let own = work::patience(app, memory, world, target);
+        own.unwrap_or(app.policy.detect_after)
+            .max(world.lost_after(target))
     }
 }
 
@@ -181,7 +182,11 @@ pub(crate) fn note_silence(app: &StoredApp, memory: &mut Memory, world: &dyn Wor
         .iter()
         .flat_map(|(target, since)| {
             // After the first of these times the status says that the state is unknown.
-            [app.policy.detect_after, patience(app, world, target)].map(|limit| *since + limit)
+            [
+                app.policy.detect_after,
+                patience(app, memory, world, target),
+            ]
+            .map(|limit| *since + limit)
         });
     later
         .filter(|until| *until > now)

@@ -36,6 +36,7 @@ pub(crate) fn failed_jobs(app: &StoredApp) -> impl Iterator<Item = &Unready> {
     let is_wanted = move |job: &String| {
         runs_earlier
             || outline.run_once.contains(job)
+            || outline.set_up.contains_key(job)
             || outline.runs.iter().any(|run| run.digest == *job)
     };
     before_stop(app)
@@ -99,6 +100,12 @@ pub(crate) fn shown(app: &StoredApp, memory: &Memory, now: Timestamp) -> Vec<Unr
     for one in &mut all {
         let mut known = app.status.unready.iter();
         let known = known.find(|old| old.name == one.name && (old.ready == 0) == (one.ready == 0));
+        // Each pod of an ordered start gets the whole time.
+        let is_ordered = app.outline.moving.is_ordered && one.state == UnreadyState::Starting;
+        let known = known.filter(|old| !(is_ordered && one.ready > old.ready));
+        if !app.is_upgraded {
+            (one.started, one.has_one_try) = (None, false);
+        }
         // A new spec gets its own time, unless the pods are down.
         one.since = known
             .filter(|_| !is_new || one.ready == 0)
@@ -198,7 +205,7 @@ fn brings_runs(app: &StoredApp, memory: &Memory) -> bool {
 pub(crate) fn ended(app: &StoredApp, memory: &Memory) -> BTreeSet<String> {
     let reported = seen(app, memory)
         .into_iter()
-        .flat_map(|report| &report.completed);
+        .flat_map(|report| report.completed.iter().chain(&report.ended));
     let failed = unready(app, memory)
         .into_iter()
         .filter_map(|one| one.digest);
@@ -278,7 +285,9 @@ pub(crate) fn pass_on(app: &StoredApp, memory: &Memory, now: Timestamp, next: &m
     let may_be_earlier = past.fallback.is_some() || next.generation != app.generation;
     past.completed.extend(finished.into_iter().filter(|digest| {
         let run = app.outline.runs.iter().find(|run| run.digest == *digest);
-        !is_empty && run.map_or(may_be_earlier, |run| !run.is_hook)
+        // The outline has no runs if only a site has found the data.
+        let is_known = may_be_earlier || app.outline.set_up.contains_key(digest);
+        !is_empty && run.map_or(is_known, |run| !run.is_hook)
     }));
     let is_cured = !restarts && seen(app, memory).is_some_and(is_up);
     past.unready.retain(|one| match &one.digest {

@@ -7,7 +7,7 @@ use krake_model::Resources;
 use krake_model::application::{CopyRole, CopyState};
 use krake_model::assignment::{Assigned, CopyReport, ObjectReport, ReportedState};
 use krake_model::condition::{ConditionType, Reason};
-use krake_model::continuity::UnreadyState;
+use krake_model::continuity::{Unready, UnreadyState};
 use krake_model::decision::Target;
 use krake_model::jobs::JobState;
 use krake_model::jobs::title_of;
@@ -55,12 +55,35 @@ pub(crate) fn rests_when_ready(app: &StoredApp, memory: &Memory, needs: &Needs) 
             && pods.is_disjoint(&failed(app, memory))
 }
 
-/// The digests of the Jobs and Pods that a new copy leaves out.
+/// Whether work without the mark `run-once` is left out after its end. If the application has data,
+/// its Jobs follow that instead. With `or_earlier`, the work of the last ready revision counts, too.
+pub(crate) fn is_done_once(app: &StoredApp, digest: &str, or_earlier: bool) -> bool {
+    let mut outlines = app.outlines().take(1 + usize::from(or_earlier));
+    app.is_upgraded
+        && outlines.any(|outline| {
+            outline.operated.contains_key(digest)
+                || !app.needs.has_data && outline.set_up.contains_key(digest)
+        })
+}
+
+/// Whether the active copy is ready except for failed Jobs, which a new copy leaves out. It would
+/// start an earlier revision instead if one has been ready.
+pub(crate) fn lacks_only_failed(app: &StoredApp, memory: &Memory) -> bool {
+    let is_over = |one: &Unready| one.digest.iter().any(|job| is_done_once(app, job, false));
+    revisions::last_good(app, memory).is_none()
+        && continuity::seen(app, memory).is_some_and(|report| {
+            let unready = &report.unready;
+            !unready.is_empty() && unready.iter().all(is_over) && live_pods(app, report) > 0
+        })
+}
+
+/// The digests of the work that a new copy leaves out.
 pub fn left_out(app: &StoredApp, memory: &Memory) -> BTreeSet<String> {
     let continues = app.order.is_none() && transfers::is_guarded(app) && !volumes::has_word(app);
     let mut ended = continuity::ended(app, memory);
     ended.retain(|digest| {
         app.outline.run_once.contains(digest)
+            || is_done_once(app, digest, false)
             || continues
                 && app
                     .outline
@@ -156,6 +179,9 @@ pub fn account(
         .iter()
         .filter(|job| !job.is_suspended && !ended.contains(&job.digest));
     let may_have_open = open.clone().next().is_some();
+    let jobs = &app.outline.jobs;
+    problem.jobs_done |=
+        !jobs.is_empty() && app.is_newest() && jobs.iter().all(|job| ended.contains(&job.digest));
     // An Application also has the hooks of events that have not occurred.
     let has_open = open.any(|job| app.is_composed || !job.is_hook);
     let is_listed = pods.is_some() || report.is_some_and(|one| !one.unready.is_empty());
@@ -226,29 +252,52 @@ fn may_have_started(
     pods.into_iter().map(|pod| pod.digest.clone()).collect()
 }
 
-/// Lets a copy at another site leave out the failed Jobs that run once, and the Pods that must not
-/// start twice.
+/// Lets a copy at another site leave out the work that has ended, and the Pods that must not start
+/// twice. The site that has run a Job knows of its end, so only a move records it.
 pub(crate) fn pass_on(app: &StoredApp, memory: &Memory, world: &dyn World, next: &mut Assigned) {
     let [old, new] =
         [app.active(), next.copy(CopyRole::Active)].map(|one| one.map(|one| &one.target));
     let moves = old != new;
+    let was_awaited = app.assigned().and_then(|assign| assign.awaited.as_deref());
+    let pods = app.outline.jobs.iter().filter(|job| job.starts_once);
+    let awaited_pods = BTreeSet::from_iter(pods.filter_map(|pod| {
+        let awaited = next.awaited.as_deref().or(was_awaited)?;
+        awaited
+            .titles
+            .contains(&title_of(&pod.name))
+            .then(|| pod.digest.clone())
+    }));
+    let is_given_up = !moves && next.awaited.is_none();
     let past = &mut next.carry_over;
+    let runs_earlier = past.fallback.is_some();
+    let is_left_out = |digest: &String| {
+        app.outline.run_once.contains(digest) || is_done_once(app, digest, runs_earlier)
+    };
     if let Some(old) = app.active().filter(|_| moves).map(|old| &old.target) {
+        let started = may_have_started(app, memory, world, old).into_iter();
         past.completed
-            .extend(may_have_started(app, memory, world, old));
+            .extend(started.filter(|pod| !awaited_pods.contains(pod)));
+    } else if is_given_up {
+        past.completed.extend(awaited_pods);
     }
-    for job in continuity::unready(app, memory)
-        .into_iter()
-        .filter(|_| moves)
-    {
-        if let Some(digest) = job
-            .digest
-            .clone()
-            .filter(|one| app.outline.run_once.contains(one))
-            && past.completed.insert(digest)
-        {
-            past.unready.push(job);
+    if moves {
+        for job in continuity::unready(app, memory) {
+            if let Some(digest) = job.digest.clone().filter(is_left_out)
+                && past.completed.insert(digest)
+            {
+                past.unready.push(job);
+            }
         }
+        let ended = continuity::ended(app, memory).into_iter();
+        past.completed
+            .extend(ended.filter(|digest| is_done_once(app, digest, runs_earlier)));
+    }
+    let variant = app.assigned().and_then(|assign| assign.variant.as_ref());
+    if variant.is_none_or(|variant| variant.without_jobs) {
+        // The Jobs may come to this slot next.
+        let ended = app.inherited.iter().flat_map(|inherited| &inherited.ended);
+        past.completed
+            .extend(ended.filter(|digest| is_left_out(digest)).cloned());
     }
     past.unready
         .retain(|one| one.digest.iter().all(|job| past.completed.contains(job)));

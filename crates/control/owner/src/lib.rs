@@ -13,6 +13,9 @@
 //! 5. `transfers.rs` copies the volumes, for a move or a standby.
 //! 6. `queue.rs` keeps its tickets while all sites are full.
 //!
+//! A new copy continues the old one: `controllers.rs` passes on what the cluster remembers,
+//! `singletons.rs` what must not run twice, and `holds.rs` says what prevents a move for a score.
+//!
 //! `batch.rs` has the rules for a plain Job that is placed by itself.
 //!
 //! If there are several slots, `slots.rs` first gives each of them an order.
@@ -24,12 +27,14 @@ mod batch;
 pub mod bursts;
 mod classify;
 mod continuity;
+mod controllers;
 mod coordinator;
 mod deletion;
 mod departed;
 pub mod ends;
 pub mod exchange;
 pub mod full_names;
+mod holds;
 mod jobs;
 pub mod leases;
 mod left_behind;
@@ -45,6 +50,7 @@ mod revision_summary;
 mod revisions;
 mod roles;
 mod running;
+mod singletons;
 pub mod slots;
 pub mod stakes;
 pub mod status;
@@ -57,6 +63,7 @@ pub mod variant;
 mod volumes;
 pub mod what_if;
 pub mod wishes;
+mod work;
 pub mod world;
 
 pub use self::app::StoredApp;

@@ -101,6 +101,8 @@ pub(crate) struct Start {
     pub(crate) at: Steady,
     /// Since when it has been up.
     pub(crate) up_since: Option<Steady>,
+    /// The most pods that it has had ready.
+    ready: u32,
 }
 
 impl Copies {
@@ -138,6 +140,7 @@ impl Copies {
             of: (copy.clone(), generation),
             at: now,
             up_since: None,
+            ready: 0,
         };
         self.start.get_or_insert_with(|| Box::new(new()))
     }
@@ -205,6 +208,8 @@ pub(crate) struct Search {
     reserved_at: Option<Box<Steady>>,
     /// The sites that have reserved capacity since the last call of [`Memory::take_granted`].
     granted: Box<[Target]>,
+    /// Since when a move has waited for the report about a rollout that may be held.
+    pub(crate) awaits_rollout: Option<Box<Steady>>,
     /// The chosen site, while it is too busy to answer.
     pub(crate) busy: Option<Box<Target>>,
     /// When the next request is due to keep the capacity that a move needs.
@@ -284,6 +289,14 @@ impl Memory {
         let copies = &mut self.copies;
         copies.reports.retain(|report| report.uid == app.uid);
         copies.nodes = app.copies().map(|copy| copy.target.node).collect();
+        let active = app.active().filter(|_| app.outline.moving.is_ordered);
+        let ready = active.and_then(|copy| Some(copies.current(app, &copy.target)?.ready));
+        // Each pod of an ordered start gets the whole time.
+        if let Some((start, ready)) = copies.start.as_mut().zip(ready)
+            && ready > start.ready
+        {
+            (start.at, start.ready) = (now, ready);
+        }
         // An earlier owner may have seen the copy ready.
         let mut shown = app
             .status

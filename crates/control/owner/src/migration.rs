@@ -2,19 +2,21 @@
 
 use std::time::Duration;
 
-use krake_model::Steady;
-use krake_model::application::{CopyRole, FailoverMode, MigrationStrategy, PinVolumes};
+use krake_model::application::{CopyRole, FailoverMode, PinVolumes};
 use krake_model::assignment::{Assigned, AssignedCopy, CopyReport};
 use krake_model::decision::Target;
 use krake_model::phase::Phase;
 use krake_model::transfer::Motive;
+use krake_model::{Steady, Timestamp};
 
 use crate::classify::{State, classify, has_died, is_emptied, is_up, takes_back};
 use crate::roles::{assign_role, set_role};
 use crate::running::never_became_ready;
+use crate::singletons::Scene;
 use crate::world::{Liveness, World};
 use crate::{
-    Memory, StoredApp, continuity, departed, ends, leases, losses, revisions, transfers, volumes,
+    Memory, StoredApp, continuity, controllers, departed, ends, leases, losses, revisions,
+    singletons, transfers, volumes, work,
 };
 
 /// The shortest pause before a move is checked again.
@@ -48,14 +50,28 @@ pub(crate) fn moved(
         revisions::falling_back(app, revisions::next_revision(app, memory, world));
     // A site has one copy of an application at a time, even with several backends.
     let stays = old.as_ref().is_some_and(|old| old.node == chosen.node);
-    let recreates = app.policy.migration_strategy == MigrationStrategy::Recreate;
+    let recreates = singletons::recreates(app);
     // Nothing can be deleted in a cluster that does not answer.
     let recreate = stays || (recreates && !next.from_silent);
     let outgoing = next
         .copy(CopyRole::Outgoing)
         .map(|copy| copy.target.clone());
+    let is_failover = is_lost || next.from_silent;
+    let awaited = old
+        .as_ref()
+        .filter(|_| is_failover && !stays && outgoing.is_none());
+    let awaited = awaited.and_then(|old| work::awaited(app, memory, world, old));
+    if let Some(old) = old
+        .as_ref()
+        .filter(|_| !is_failover && next.singletons.is_none())
+    {
+        next.singletons = singletons::first(app, memory, world, old);
+    }
     // The outgoing copy of an unfinished move has proven itself, and stays the one to go back to.
-    let old_role = if recreate || is_lost || outgoing.is_some() {
+    let old_role = if awaited.is_some() {
+        next.awaited = awaited;
+        CopyRole::Outgoing
+    } else if recreate || is_lost || outgoing.is_some() {
         CopyRole::Deleting
     } else {
         CopyRole::Outgoing
@@ -97,6 +113,7 @@ pub(crate) fn moved(
         next.pending = None;
         assign_role(&mut next, &chosen, CopyRole::Active, now);
     }
+    Scene { app, memory, world }.advance(false, &mut next);
     next
 }
 
@@ -125,11 +142,13 @@ pub(crate) fn advance(
     if is_stopped || next.transfers != assign.transfers {
         return (next != *assign).then_some(next);
     }
+    next.carry_over.rollouts = controllers::rollouts(app, memory);
     let mut step = Move {
         app,
         memory,
         world,
         next,
+        is_proven: false,
     };
     for _ in 0..PHASES_MAX {
         let phase = Phase::of(&step.next);
@@ -146,7 +165,18 @@ pub(crate) fn advance(
             break;
         }
     }
-    (step.next != *assign).then_some(step.next)
+    let (is_proven, mut next) = (step.is_proven, step.next);
+    Scene { app, memory, world }.advance(is_proven, &mut next);
+    if let Some(start) = memory
+        .copies
+        .start
+        .as_mut()
+        .filter(|_| next.singletons != assign.singletons)
+    {
+        // The new copy gets the whole time for the objects that it has now.
+        start.at = world.steady();
+    }
+    (next != *assign).then_some(next)
 }
 
 /// How far the new copy of a move is.
@@ -199,6 +229,11 @@ pub(crate) fn next_check(app: &StoredApp, memory: &Memory, now: Steady) -> Stead
                 .map(|thirds| up + app.policy.overlap * thirds / 3)
                 .find(|at| *at > now),
         });
+    let waits = app
+        .assigned()
+        .is_some_and(|assign| assign.singletons.is_some() || assign.awaited.is_some());
+    let poll = waits.then(|| now.plus_millis(singletons::CHECK_MS));
+    let due = due.into_iter().chain(poll).min();
     due.unwrap_or_default().max(now.plus_millis(CHECK_MS_MIN))
 }
 
@@ -208,9 +243,28 @@ struct Move<'a> {
     memory: &'a mut Memory,
     world: &'a dyn World,
     next: Assigned,
+    /// Whether the new copy of a surge has been ready for its overlap.
+    is_proven: bool,
 }
 
 impl Move<'_> {
+    fn scene(&self) -> Scene<'_> {
+        Scene {
+            app: self.app,
+            memory: self.memory,
+            world: self.world,
+        }
+    }
+
+    /// Lets the time of a new copy begin now, because it could not start so far.
+    fn restart_clock(&mut self, new: &AssignedCopy) {
+        let now = self.world.steady();
+        self.memory
+            .copies
+            .start_of(new, self.next.generation, now)
+            .at = now;
+    }
+
     fn assign(&mut self, target: &Target, role: CopyRole) {
         assign_role(&mut self.next, target, role, self.world.now());
     }
@@ -245,7 +299,13 @@ impl Move<'_> {
     /// Drops what a copy no longer needs from earlier ones.
     fn run(&mut self, copy: &AssignedCopy) {
         let report = self.memory.copies.current(self.app, &copy.target);
-        let is_up = self.state(&copy.target) == State::Up;
+        let state = self.state(&copy.target);
+        let is_up = state == State::Up;
+        let is_back = self.is_alive(&copy.target)
+            && matches!(state, State::Up | State::NotReady | State::Unreported);
+        if let Some(word) = volumes::word_for_loss(self.app, &copy.target).filter(|_| is_back) {
+            self.next.carry_over.pinned = Some(word.clone());
+        }
         if is_up || report.is_some_and(|report| report.ready > 0) {
             let carry_over = &mut self.next.carry_over;
             // Copied volumes are not those that an earlier loss has left here.
@@ -345,7 +405,11 @@ impl Move<'_> {
                     timeout.as_secs()
                 )
             }),
-            _ => message.or(Some(format!("not ready within {} s", timeout.as_secs()))),
+            _ => {
+                let seconds = timeout.as_secs();
+                let late = format!("not ready within {seconds} s (`spec.migration.readyTimeout`)");
+                Some(message.map_or(late.clone(), |message| format!("{message}; {late}")))
+            }
         };
         start.up_since = None;
         why.map_or(Arrival::Starting, Arrival::Failed)
@@ -397,20 +461,71 @@ impl Move<'_> {
         self.world.steady() - up_since >= overlap && !is_named && self.is_alive(&new.target)
     }
 
-    /// Whether a copy that is not ready may replace one at a drained site, because that has neither
-    /// pods nor data. Otherwise a broken application would block the drain.
+    /// Whether a copy that is not ready may replace one at a drained site, because that has no data,
+    /// and lacks the same pods. Otherwise a broken application would block the drain.
     fn is_no_worse(&self, old: &AssignedCopy, new: &AssignedCopy) -> bool {
         let (app, before) = (self.app, self.memory.copies.newest(self.app, &old.target));
+        let after = self.memory.copies.current(app, &new.target);
+        // These have worked until this move stopped them.
+        let singletons = self.next.singletons.iter();
+        let stopped =
+            Vec::from_iter(singletons.flat_map(|one| one.workloads.difference(&one.down)));
+        let lacks_the_same = |before: &CopyReport| {
+            let is_down = |name: &String| {
+                let mut unready = before.unready.iter();
+                !stopped.contains(&name)
+                    && unready.any(|one| one.name == *name && one.ready == 0 && !one.is_outdated)
+            };
+            after.is_some_and(|after| {
+                !after.unready.is_empty() && after.unready.iter().all(|one| is_down(&one.name))
+            })
+        };
+        let has_no_pods =
+            |before: &CopyReport| stopped.is_empty() && ends::live_pods(app, before) == 0;
         is_emptied(self.world, &old.target)
             && !app.needs.has_data
             && self.state(&new.target) == State::NotReady
-            && before.is_some_and(|one| !is_up(one) && ends::live_pods(app, one) == 0)
+            && before.is_some_and(|one| !is_up(one) && (has_no_pods(one) || lacks_the_same(one)))
+    }
+
+    /// Continues a failover that keeps the old copy for its work. The application returns when that
+    /// copy works again, and gives it up at `until`.
+    fn await_work(&mut self, (old, new): (&AssignedCopy, &AssignedCopy), until: Timestamp) {
+        let [before, after] =
+            [old, new].map(|copy| self.memory.copies.current(self.app, &copy.target));
+        let is_as_good = before.is_some_and(|before| {
+            is_up(before)
+                || before.ready > 0 && after.is_none_or(|after| before.ready >= after.ready)
+        });
+        let is_unwanted = is_emptied(self.world, &old.target)
+            || self
+                .app
+                .pinned()
+                .is_some_and(|site| site != old.target.site);
+        if is_as_good && !is_unwanted && self.takes_back(&old.target) {
+            self.settle(old, new);
+        } else if is_unwanted || self.world.now() >= until {
+            self.settle(new, old);
+        }
+    }
+
+    /// Ends a surge.
+    fn settle(&mut self, stays: &AssignedCopy, goes: &AssignedCopy) {
+        self.assign(&goes.target, CopyRole::Deleting);
+        self.assign(&stays.target, CopyRole::Active);
+        self.next.from_silent = false;
     }
 
     /// Continues a move that starts the new copy first. The old copy goes when the new one has
     /// proven itself. It stays when the new one fails, or when its cluster answers again that had
     /// been silent.
     fn surge(&mut self, old: &AssignedCopy, new: &AssignedCopy) {
+        if let Some(awaited) = &self.next.awaited {
+            return self.await_work((old, new), awaited.until);
+        }
+        if self.scene().delays_start(&self.next, &old.target) {
+            self.restart_clock(new);
+        }
         let from_silent = self.next.from_silent;
         let missing = if from_silent {
             None
@@ -419,7 +534,13 @@ impl Move<'_> {
         };
         let (stays, goes) = match (self.state(&old.target), self.arrival(new, missing)) {
             (State::NodeLost, _) => (new, old),
-            (_, Arrival::Up(since)) if from_silent || self.has_overlapped(old, new, since) => {
+            (_, Arrival::Up(_)) if from_silent => (new, old),
+            (_, Arrival::Up(since)) if self.has_overlapped(old, new, since) => {
+                self.is_proven = true;
+                if !self.scene().may_remove(&self.next, &old.target) {
+                    // Each step of the singletons needs a new report, which gets the whole time.
+                    return self.restart_clock(new);
+                }
                 (new, old)
             }
             (_, Arrival::Failed(_)) if self.is_no_worse(old, new) => (new, old),
@@ -436,9 +557,7 @@ impl Move<'_> {
         if stays == old && self.next.carry_over.data_at.is_some() {
             self.next.carry_over.data_at = Some(old.target.clone());
         }
-        self.assign(&goes.target, CopyRole::Deleting);
-        self.assign(&stays.target, CopyRole::Active);
-        self.next.from_silent = false;
+        self.settle(stays, goes);
     }
 
     /// Continues a move that has deleted the old copy first. If the new copy does not become ready,
@@ -446,12 +565,7 @@ impl Move<'_> {
     /// site is chosen.
     fn recreate(&mut self, new: &AssignedCopy, back: &Target) {
         if transfers::handing_over(self.app, self.memory).is_some() {
-            // The new copy has not been tried yet, so its time has not begun.
-            let now = self.world.steady();
-            self.memory
-                .copies
-                .start_of(new, self.next.generation, now)
-                .at = now;
+            self.restart_clock(new);
         }
         match self.arrival(new, None) {
             Arrival::Up(_) => self.next.back = None,
@@ -496,9 +610,9 @@ mod tests {
 
     use serde_json::json;
 
+    use krake_model::application::MigrationStrategy;
     use krake_model::assignment::ReportedState;
 
-    use super::*;
     use crate::testing::node;
     use crate::testing::{HOLD, Play};
 
@@ -957,5 +1071,26 @@ mod tests {
         play.report(2, ReportedState::Gone);
         play.settle();
         assert_eq!(play.copies(), "site2:active");
+    }
+
+    #[test]
+    fn a_word_for_a_lost_site_lapses_when_that_site_is_back() {
+        for comes_back in [true, false] {
+            let mut play = crate::testing::with_data(json!({}));
+            play.world.lost.insert(node(1));
+            play.world.sites[1].draining = true;
+            crate::testing::abandon_for(&mut play, "site2");
+            play.show();
+            assert_eq!(play.copies(), "site1:active");
+            if comes_back {
+                play.world.lost.clear();
+                play.show();
+            }
+            play.world.sites[1].draining = false;
+            play.pass(60_000);
+            play.settle();
+            let site = &play.app.active().unwrap().target.site;
+            assert_eq!(site, if comes_back { "site1" } else { "site2" });
+        }
     }
 }

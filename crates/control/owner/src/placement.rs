@@ -21,8 +21,8 @@ use crate::restart::liveness_of;
 use crate::unplaceable::wait_for_site;
 use crate::world::{Liveness, World};
 use crate::{
-    Memory, Step, StoredApp, batch, ends, full_names, jobs, leases, queue, revisions, transfers,
-    volumes, wishes,
+    Memory, Step, StoredApp, batch, ends, full_names, jobs, leases, queue, revisions, singletons,
+    transfers, volumes, wishes, work,
 };
 
 /// An application that waits for a better site is decided again after a second for each of this
@@ -45,7 +45,9 @@ pub(crate) fn plan_placement(
 ) -> Step {
     let now = world.steady();
     memory.search.busy = None;
-    if let Some(step) = batch::stays(app, memory, world) {
+    if let Some(step) =
+        batch::stays(app, memory, world).or_else(|| singletons::await_report(app, memory, world))
+    {
         return step;
     }
     if volumes::needs_claims(app, memory, now) {
@@ -80,6 +82,9 @@ pub(crate) fn plan_placement(
         choose(app, memory, world, &problem)
     };
     if matches!(step, Step::Wait(_) | Step::Unplaceable(_) | Step::Stays(_)) {
+        if let Some(next) = singletons::resumed(app, memory) {
+            return Step::Assign(Box::new(next), None);
+        }
         exchange::look(app, memory, world, &problem);
     }
     step
@@ -133,9 +138,17 @@ fn choose(app: &StoredApp, memory: &mut Memory, world: &dyn World, problem: &Pro
         });
         return keep(app, record, world, memory);
     }
+    let is_reserved = memory.search.reserved.iter().any(|one| one.0 == chosen);
+    if is_reserved
+        && transfers::motive(app, memory, &problem.sites).is_none()
+        && let Some(step) = singletons::prepare(app, memory, world, problem)
+    {
+        return step;
+    }
     match memory.search.reserved.take().map(|reserved| *reserved) {
         Some((target, record)) if target == chosen => {
             memory.search.next_hold = now.plus_millis(HOLD_MS);
+            memory.search.awaits_rollout = None;
             let next = match transfers::motive(app, memory, &problem.sites) {
                 Some((motive, from)) => {
                     let mut next = app.next_assignment();
@@ -198,7 +211,7 @@ fn sites_for(
             site.refusals
                 .extend(leases::refusal(app, world, &site.target));
         }
-        let liveness = liveness_of(&app.policy, world, &site.target);
+        let liveness = work::liveness(app, memory, world, &site.target);
         // An application that must not run twice may still run at a silent site, so it cannot leave
         // it.
         let may_go = prompt || !is_current || liveness == Liveness::Alive;
@@ -279,7 +292,7 @@ pub(crate) fn unrestricted(
     };
     let has_ended = is_over && crate::ends::rests_when_ready(app, memory, needs);
     let is_ready = reported.is_some_and(|report| report.state == ReportedState::Ready);
-    let jobs_done = is_newest && (was_ready || is_ready);
+    let jobs_done = is_newest && (was_ready || is_ready || ends::lacks_only_failed(app, memory));
     // After the loss of its site, a small start is better than none.
     let running = reported.filter(|_| !is_lost);
     // The growth since the decision for the running spec. A decision for an older spec does not
@@ -323,6 +336,7 @@ pub(crate) fn unrestricted(
     );
     jobs::hold(app, reported, &mut problem);
     batch::hold(app, &mut problem);
+    singletons::hasten(app, &mut problem);
     jobs::anticipate(app, &mut problem);
     wishes::obey(app, &mut problem);
     crate::turns::narrow(memory, &mut problem);

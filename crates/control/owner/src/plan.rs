@@ -13,13 +13,12 @@ use crate::classify::note_silence;
 use crate::deletion::plan_deletion;
 use crate::migration::{advance, next_check};
 use crate::placement::plan_placement;
-use crate::restart::liveness_of;
 use crate::restored::recall;
 use crate::running::{needs_decision, plan_running};
 use crate::world::{Liveness, World};
 use crate::{
-    Memory, StoredApp, batch, continuity, ends, exchange, jobs, leases, losses, revisions,
-    transfers, variant,
+    Memory, StoredApp, batch, continuity, controllers, ends, exchange, jobs, leases, losses,
+    revisions, transfers, variant, work,
 };
 
 /// How often an application with a copy at a suspect site is checked.
@@ -61,7 +60,9 @@ pub(crate) fn plan(app: &StoredApp, memory: &mut Memory, world: &dyn World) -> S
             let due = note_silence(app, memory, world).min(leases::note_ends(app, memory, world));
             let due = due.min(transfers::next_check(app, world));
             match step(app, memory, world) {
-                Step::Wait(until) => Step::Wait(until.min(next_verdict(app, world)).min(due)),
+                Step::Wait(until) => {
+                    Step::Wait(until.min(next_verdict(app, memory, world)).min(due))
+                }
                 step => step,
             }
         }
@@ -69,6 +70,10 @@ pub(crate) fn plan(app: &StoredApp, memory: &mut Memory, world: &dyn World) -> S
     match step {
         Step::Assign(mut next, decision) => {
             leases::set_terms(app, &mut next);
+            if next.copy(CopyRole::Outgoing).is_none() {
+                next.awaited = None;
+            }
+            controllers::pass_on(app, memory, world, &mut next);
             revisions::pass_on(app, memory, &mut next);
             continuity::pass_on(app, memory, world.now(), &mut next);
             ends::pass_on(app, memory, world, &mut next);
@@ -84,14 +89,15 @@ pub(crate) fn plan(app: &StoredApp, memory: &mut Memory, world: &dyn World) -> S
 
 /// When to check the silent sites of its copies again. Whether a site is lost follows from time and
 /// from what other members report, so no event at this node triggers the check.
-pub(crate) fn next_verdict(app: &StoredApp, world: &dyn World) -> Steady {
+pub(crate) fn next_verdict(app: &StoredApp, memory: &Memory, world: &dyn World) -> Steady {
     let waits =
-        app.copies()
-            .filter_map(|copy| match liveness_of(&app.policy, world, &copy.target) {
+        app.copies().filter_map(
+            |copy| match work::liveness(app, memory, world, &copy.target) {
                 Liveness::Alive => None,
                 Liveness::Suspect => Some(SUSPECT_CHECK_MS),
                 Liveness::Lost => Some(LOST_CHECK_MS),
-            });
+            },
+        );
     waits
         .min()
         .map_or(Steady::NEVER, |wait| world.steady().plus_millis(wait))

@@ -12,7 +12,7 @@ use krake_workload::history::{is_same, name_of_ready};
 use crate::classify::is_emptied;
 use crate::volumes::is_sent_away;
 use crate::world::World;
-use crate::{Memory, RevisionSummary, StoredApp};
+use crate::{Memory, RevisionSummary, StoredApp, ends};
 
 /// The most sites at which a revision is tried that becomes ready nowhere.
 const FAILURES_MAX: usize = 8;
@@ -91,7 +91,8 @@ pub(crate) fn falling_back(app: &StoredApp, earlier: Option<&RevisionSummary>) -
     })
 }
 
-/// The run-once Jobs of the newest revision, or of the last ready one, that have completed.
+/// The run-once Jobs of the newest revision, or of the last ready one, that have completed. And the
+/// other work that an earlier copy has ended, while the application has it.
 pub(crate) fn completed(app: &StoredApp, memory: &Memory) -> BTreeSet<String> {
     let reports = memory
         .copies
@@ -102,6 +103,8 @@ pub(crate) fn completed(app: &StoredApp, memory: &Memory) -> BTreeSet<String> {
         .carry_over()
         .into_iter()
         .flat_map(|carry_over| &carry_over.completed);
+    let runs_earlier = fallback(app).is_some();
+    let carried = (noted.clone()).filter(|digest| ends::is_done_once(app, digest, runs_earlier));
     let all = reports.chain(noted).chain(&app.status.completed_jobs);
     let is_run_once = |job: &&String| {
         let earlier = app.earlier.as_ref();
@@ -109,7 +112,7 @@ pub(crate) fn completed(app: &StoredApp, memory: &Memory) -> BTreeSet<String> {
             || (app.order.as_ref()).is_some_and(|order| order.good.outline.run_once.contains(*job))
             || earlier.is_some_and(|one| one.outline.run_once.contains(*job))
     };
-    all.filter(is_run_once).cloned().collect()
+    all.filter(is_run_once).chain(carried).cloned().collect()
 }
 
 /// Brings what an assignment passes on to later copies up to date.

@@ -16,7 +16,7 @@ use crate::plan::LOST_CHECK_MS;
 use crate::revisions;
 use crate::volumes::{is_sent_away, waits_with_data};
 use crate::world::{Liveness, World};
-use crate::{Memory, Step, StoredApp, batch};
+use crate::{Memory, Step, StoredApp, batch, work};
 
 /// The step for an application that is not moving.
 pub(crate) fn plan_running(
@@ -71,7 +71,9 @@ pub(crate) fn needs_decision(
         .newest(app, target)
         .is_some_and(|last| last.waits);
     let stays = match app.policy.failover_mode {
-        FailoverMode::Prompt => false,
+        FailoverMode::Prompt => {
+            is_away && !state.is_lost() && work::patience(app, memory, world, target).is_some()
+        }
         FailoverMode::Never => (is_away || waits) && !is_sent_away(app),
         FailoverMode::Exclusive => waits || (is_away && waits_with_data(app) && !is_sent_away(app)),
     };

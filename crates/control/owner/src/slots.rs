@@ -95,7 +95,7 @@ impl<'a> Round<'a> {
         memory: &mut Memory,
         world: &'a dyn World,
     ) -> Self {
-        let template = state::template(app);
+        let template = state::template(app, stored);
         let mut round = Self {
             app,
             stored,

@@ -36,8 +36,8 @@ use crate::restart::{is_awaited, liveness_of};
 use crate::running::never_became_ready;
 use crate::world::{Liveness, World};
 use crate::{
-    Memory, StoredApp, batch, continuity, departed, jobs, left_behind, losses, queue, revisions,
-    transfers, wishes,
+    Memory, StoredApp, batch, continuity, controllers, departed, jobs, left_behind, losses, queue,
+    revisions, singletons, transfers, wishes, work,
 };
 
 /// The state of a copy at a lost site.
@@ -45,6 +45,9 @@ const LOST: &str = "the site is lost, so its state is unknown";
 /// The state of a copy in a silent cluster. The error of the connection is left out, since it
 /// changes all the time.
 const SILENT: &str = "its cluster does not answer, so its state is unknown";
+
+/// Follows the state of a copy whose work has more time than `detectAfter`.
+const WORK_WAITS: &str = "; its pods may run on, so its work waits for up to 5 minutes, unless `spec.failover.detectAfter` is set";
 
 /// The setting that lets an application leave a site that is alive.
 const MIGRATES: &str = "spec.migration.enabled: true";
@@ -92,6 +95,8 @@ pub fn status(app: &StoredApp, memory: &Memory, world: &dyn World) -> Applicatio
     let mut completed = revisions::completed(app, memory);
     let left_out = app.carry_over().filter(|past| past.lineage.is_some());
     completed.extend(left_out.into_iter().flat_map(|past| past.completed.clone()));
+    let ended = seen.iter().filter(|_| app.is_upgraded);
+    completed.extend(ended.flat_map(|report| report.ended.clone()));
     let mut status = ApplicationStatus {
         observed_generation: Some(app.generation),
         phase: Some(phase),
@@ -111,6 +116,7 @@ pub fn status(app: &StoredApp, memory: &Memory, world: &dyn World) -> Applicatio
             | seen.map_or(&app.status.completed_jobs, |report| &report.completed),
         no_site_admits: memory.search.unplaceable.is_some() && memory.search.is_barred,
         failed_jobs: crate::ends::failed(app, memory),
+        schedules: controllers::schedules(app, memory),
         daemon_pods: seen
             .map_or(&app.status.daemon_pods, |report| &report.daemons)
             .clone(),
@@ -185,7 +191,7 @@ fn conditions(
     let Inputs { app, memory, .. } = inputs;
     let now = world.now();
     let awaited = departed::awaited(app, world).filter(|_| !app.deleting);
-    let (phase, mut message) = match awaited {
+    let (mut phase, mut message) = match awaited {
         Some(data) => (
             AppPhase::Unplaceable,
             departed::waiting(app, data, Some(now)),
@@ -199,6 +205,18 @@ fn conditions(
         message += &format!(
             "; it failed in the same way at {other}, so the fault is probably in this version, and it stays"
         );
+    }
+    if let Some(awaited) = singletons::awaited(app, memory, world) {
+        message += &format!("; {awaited}");
+    }
+    if let Some(awaited) = app.assigned().and_then(|assign| assign.awaited.as_ref()) {
+        let titles = Vec::from_iter(awaited.titles.iter().map(String::as_str)).join(", ");
+        let until = awaited.until.to_seconds_string();
+        if phase == AppPhase::Running {
+            phase = AppPhase::Moving;
+        }
+        message +=
+            &format!("; it waits until {until} for the lost site, which may still run {titles}");
     }
     let rolled_back = rolled_back(app);
     if let Some(rolled_back) = &rolled_back {
@@ -456,7 +474,12 @@ fn way_out(app: &StoredApp, setting: &str) -> String {
 
 /// Says that an application waits for its lost site, and which setting would end that. Empty if it
 /// does not wait.
-fn waiting(app: &StoredApp, now: Timestamp) -> String {
+fn waiting(Inputs { app, memory, .. }: Inputs<'_>, world: &dyn World) -> String {
+    let now = world.now();
+    let patience = |copy: &AssignedCopy| work::patience(app, memory, world, &copy.target);
+    if app.active().and_then(patience).is_some() {
+        return WORK_WAITS.to_owned();
+    }
     if let Some(why) = unsupported(app) {
         return format!("; the application waits for it: {why}");
     }
@@ -553,7 +576,7 @@ fn copy_status(
         (_, false, None) => said.map_or(CopyState::Pending, |said| said.state),
     };
     let (message, cause) = if unknown {
-        let waits = is_current.then(|| waiting(inputs.app, world.now()));
+        let waits = is_current.then(|| waiting(inputs, world));
         let waits = waits.unwrap_or_default();
         let state = if lost { LOST } else { SILENT };
         (Some(format!("{state}{waits}")), Some(Cause::Other))
@@ -771,7 +794,7 @@ fn phase_of_current(
             };
             let outlook = transfers::shown::outlook(app, world)
                 .filter(|_| parts.current.is_some_and(|copy| is_lost(app, world, copy)));
-            let waits = waiting(app, world.now()) + &outlook.unwrap_or_default();
+            let waits = waiting(inputs, world) + &outlook.unwrap_or_default();
             (AppPhase::Lost, format!("{text}{waits}{next}"))
         }
     }

@@ -32,6 +32,8 @@ pub(crate) struct FakeWorld {
     pub(crate) suspect: BTreeSet<NodeId>,
     /// Nodes that have announced a restart, and how long they have been silent.
     pub(crate) restarting: BTreeMap<NodeId, Duration>,
+    /// Other nodes that have been silent for so long.
+    pub(crate) silent: BTreeMap<NodeId, Duration>,
     pub(crate) left: BTreeSet<NodeId>,
     /// Nodes that do not know leases.
     pub(crate) old: BTreeSet<NodeId>,
@@ -66,7 +68,7 @@ impl World for FakeWorld {
         &self.sites
     }
     fn liveness(&self, node: &NodeId, limit: Duration) -> Liveness {
-        let silence = self.restarting.get(node);
+        let silence = self.restarting.get(node).or(self.silent.get(node));
         if self.lost.contains(node) || silence.is_some_and(|silence| *silence >= limit) {
             Liveness::Lost
         } else if self.suspect.contains(node) || silence.is_some() {
@@ -255,6 +257,7 @@ impl Play {
                 lost: BTreeSet::new(),
                 suspect: BTreeSet::new(),
                 restarting: BTreeMap::new(),
+                silent: BTreeMap::new(),
                 left: BTreeSet::new(),
                 old: BTreeSet::new(),
                 isolated: false,

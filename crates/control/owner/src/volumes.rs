@@ -3,7 +3,7 @@
 //!
 //! Each rule adds a reason against sites to the problem, so `krakectl why` shows it.
 
-use krake_model::application::{CopyRole, FailoverMode, Pin, PinVolumes};
+use krake_model::application::{AppPhase, CopyRole, FailoverMode, Pin, PinVolumes};
 use krake_model::assignment::Assigned;
 use krake_model::command::Action;
 use krake_model::decision::{Basis, Target};
@@ -17,7 +17,9 @@ use krake_workload::history::is_same;
 
 use crate::classify::classify;
 use crate::world::World;
-use crate::{Memory, StoredApp, departed, full_names, left_behind, revisions, transfers};
+use crate::{
+    Memory, StoredApp, departed, ends, full_names, holds, left_behind, revisions, transfers,
+};
 
 /// How long the answers of sites about claims are used.
 const CLAIMS_AGE_MS: u64 = 10_000;
@@ -67,6 +69,16 @@ fn word(app: &StoredApp, pin: &Pin) -> Option<PinVolumes> {
 /// Whether the user has said with which volumes the next copy starts.
 pub(crate) fn has_word(app: &StoredApp) -> bool {
     pin(app).is_some_and(|pin| word(app, pin).is_some())
+}
+
+/// The `requestedAt` of a word that was not carried out while the site of `copy` was lost. It must
+/// lapse when that site is back, or it would later discard what the application writes meanwhile.
+pub(crate) fn word_for_loss<'a>(app: &'a StoredApp, copy: &Target) -> Option<&'a String> {
+    let status = &app.status;
+    let was_lost =
+        status.phase == Some(AppPhase::Lost) && status.observed_generation == Some(app.generation);
+    let pin = pin(app).filter(|pin| pin.site != copy.site && word(app, pin).is_some())?;
+    (was_lost && app.needs.has_data).then_some(&pin.requested_at)
 }
 
 /// Whether the user lets a copy that lacks its volumes start with empty ones where it is.
@@ -192,6 +204,7 @@ pub(crate) fn note_move(
     if let Some((pin, word)) = pin.and_then(|pin| Some((pin, word(app, pin)?))) {
         carry_over.pinned = Some(pin.requested_at.clone());
         match word {
+            PinVolumes::Kept if !app.needs.has_data && app.kept.is_empty() => {}
             PinVolumes::Kept => {
                 let newer = carry_over.data_at.replace(chosen.clone());
                 carry_over.rewound = newer.filter(|at| !at.is_same_place(chosen)).map(|from| {
@@ -285,7 +298,8 @@ pub fn restrict(app: &StoredApp, memory: &Memory, problem: &mut Problem) {
     let is_asked = matches!(copying, Some((Motive::Pin(_), _)));
     if !bind(app, memory, problem, is_asked)
         && current.is_some()
-        && (!revisions::has_been_ready(app, memory) || app.outline.refused_workload.is_some())
+        && (!(revisions::has_been_ready(app, memory) || ends::lacks_only_failed(app, memory))
+            || app.outline.refused_workload.is_some())
     {
         problem.restrictions.is_unproven =
             prefer(problem, |site| is_other(site).then(|| UNPROVEN.to_owned()));
@@ -324,6 +338,7 @@ pub fn restrict(app: &StoredApp, memory: &Memory, problem: &mut Problem) {
         });
     }
     full_names::restrict(app, problem);
+    problem.restrictions.hold = holds::hold(app, memory);
     crate::turns::narrow(memory, problem);
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use krake_model::assignment::ObjectReport;
 use krake_model::cause::{Cause, Warning};
+use krake_model::controllers::{HeldRollout, Schedule};
 use krake_model::jobs::JobStatus;
 use krake_model::origin::Ends;
 use krake_model::{AppKey, AppUid, Epoch};
@@ -45,6 +46,14 @@ pub struct Workload {
     /// The indexes that its Jobs skip when they are created, by the same titles. A part of an array
     /// is not created without its entry.
     pub finished: BTreeMap<String, krake_workload::jobs::skipping::Finished>,
+    /// The components that another copy may be running, by the same titles. The backend creates
+    /// none of them, and stops those that exist. A CronJob's runs go on.
+    pub parked: BTreeSet<String>,
+    /// The pods that its workloads had in an earlier copy. A workload that is created or resumed
+    /// gets the same.
+    pub rollouts: BTreeMap<String, HeldRollout>,
+    /// How far its CronJobs have come in other copies.
+    pub schedules: BTreeMap<String, Schedule>,
     /// Whether its namespace is sealed, so that no other namespace may reach its machines.
     pub is_sealed: bool,
     /// Its uses of restricted fields that every site admits, because they predate the restriction.
@@ -74,6 +83,9 @@ impl Workload {
             part_of: None,
             jobs: BTreeMap::new(),
             finished: BTreeMap::new(),
+            parked: BTreeSet::new(),
+            rollouts: BTreeMap::new(),
+            schedules: BTreeMap::new(),
         }
     }
 }
@@ -147,6 +159,16 @@ pub struct Observed {
     pub widths: BTreeMap<String, crate::Width>,
     /// The runs of its CronJobs that are neither suspended nor over.
     pub runs: Vec<crate::OpenRun>,
+    /// Digests of the components of unknown operators whose work has ended.
+    pub ended: BTreeSet<String>,
+    /// The parked components that have no pods, or start no run, by their titles.
+    pub parked: BTreeSet<String>,
+    /// Whether hooks have to end before its other components are applied.
+    pub awaits_hooks: bool,
+    /// The pods of its workloads whose rollouts may be held, by their titles.
+    pub rollouts: BTreeMap<String, HeldRollout>,
+    /// How far its CronJobs are, by their titles.
+    pub schedules: BTreeMap<String, Schedule>,
 }
 
 impl Observed {
@@ -178,6 +200,11 @@ impl Observed {
             jobs: Vec::new(),
             widths: BTreeMap::new(),
             runs: Vec::new(),
+            ended: BTreeSet::new(),
+            parked: BTreeSet::new(),
+            awaits_hooks: false,
+            rollouts: BTreeMap::new(),
+            schedules: BTreeMap::new(),
         }
     }
 }

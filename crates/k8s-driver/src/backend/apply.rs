@@ -6,8 +6,10 @@ use std::time::Instant;
 use futures::future::{BoxFuture, FutureExt, try_join_all};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use krake_driver::{BackendError, Code, Workload};
+use krake_workload::data::Claims;
 use krake_workload::digest;
 use krake_workload::hooks::Chart;
+use krake_workload::jobs::is_repeated;
 use parking_lot::Mutex;
 use serde_json::Value;
 
@@ -64,13 +66,8 @@ impl Inner {
             let steps = async {
                 self.try_version(workload, &whole, &begun, false).await?;
                 if ledger.exclusive {
-                    leases::restart(
-                        &self.cluster,
-                        ledger.uid,
-                        &ledger.namespace,
-                        &ledger.objects,
-                    )
-                    .await?;
+                    self.resume(workload, &ledger.namespace, &ledger.objects)
+                        .await?;
                 }
                 if !self.run_hooks(workload, &chart, &mut ledger, false).await? {
                     return Ok(false);
@@ -231,25 +228,14 @@ impl Inner {
             .cloned()
             .chain(left_lease(before.as_ref(), workload))
             .collect();
-        // Objects whose manifest has changed run again.
-        let unchanged = |ended: fn(&Ledger) -> &[(ObjectRef, String)]| {
-            let ended = before.iter().flat_map(|known| ended(&known.ledger));
-            let same = |(object, noted): &&(ObjectRef, String)| {
-                let mut components = workload.components.iter();
-                components.any(|manifest| {
-                    *noted == digest(manifest) && ObjectRef::of(manifest).as_ref() == Some(object)
-                })
-            };
-            ended.filter(same).cloned().collect()
-        };
         let mut noted = Ledger {
             uid: workload.uid,
             app: workload.app.clone(),
             epoch: workload.epoch,
             namespace: namespace.clone(),
             objects: objects.iter().chain(&dropped).cloned().collect(),
-            finished: unchanged(|ledger| &ledger.finished),
-            failed: unchanged(|ledger| &ledger.failed),
+            finished: still_ended(before.as_ref(), workload, |ledger| &ledger.finished),
+            failed: still_ended(before.as_ref(), workload, |ledger| &ledger.failed),
             exclusive: workload.exclusive.is_some(),
             release: hooks::release(before.as_ref(), workload),
             with_data: before
@@ -371,6 +357,26 @@ pub(super) struct Begun {
     /// This is safe, because no earlier objects have to be remembered. If the apply is interrupted,
     /// the node still has the assignment and passes it to [`krake_driver::Copies::adopt`].
     pub(super) is_unnoted: bool,
+}
+
+/// The ends in a ledger that still count. An object whose manifest has changed runs again. So does a
+/// Job that prepares each copy, if a cancelled removal may have taken the pods that it prepared.
+fn still_ended(
+    before: Option<&Known>,
+    workload: &Workload,
+    ends: fn(&Ledger) -> &[(ObjectRef, String)],
+) -> Vec<(ObjectRef, String)> {
+    let starts_over = before.is_some_and(|known| known.deleting_since.is_some())
+        && !Claims::of(&workload.components).has_data();
+    let counts = |(object, noted): &&(ObjectRef, String)| {
+        workload.components.iter().any(|manifest| {
+            *noted == digest(manifest)
+                && ObjectRef::of(manifest).as_ref() == Some(object)
+                && !(starts_over && is_repeated(manifest))
+        })
+    };
+    let all = before.into_iter().flat_map(|known| ends(&known.ledger));
+    all.filter(counts).cloned().collect()
 }
 
 /// The Lease of an application that was exclusive until now.

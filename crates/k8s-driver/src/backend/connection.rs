@@ -96,6 +96,8 @@ impl Inner {
             known: parking_lot::Mutex::default(),
             names: parking_lot::Mutex::default(),
             withheld: parking_lot::Mutex::default(),
+            parking: parking_lot::Mutex::default(),
+            rollouts: parking_lot::Mutex::default(),
             tolerated: parking_lot::Mutex::default(),
             namespaces: parking_lot::Mutex::default(),
             places: parking_lot::Mutex::default(),

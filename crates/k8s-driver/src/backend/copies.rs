@@ -106,6 +106,8 @@ impl Copies for KubernetesBackend {
         inner.load().await?;
         let workload = &*self.rendered(workload)?;
         inner.find_place_of(workload).await?;
+        inner.note_holdable(workload);
+        inner.park(workload).await?;
         inner.require_complete(workload).await?;
         // Whether a new copy may lack rights was decided when it was admitted.
         let withheld = self.admit_roles(inner, workload, true).await?;
@@ -185,6 +187,11 @@ impl Copies for KubernetesBackend {
             inner.jobs.read_runs(&inner.cluster, due, trouble).await;
         }
         inner.look_at_sidecars(uid).await;
+        inner.look_at_rollouts(uid).await;
+        inner.look_at_parked(uid).await?;
+        if let Err(error) = inner.look_at_operators(Some(uid)).await {
+            debug!(%uid, %error, "the work of its operators is not known");
+        }
         let of_operators = inner.data_of_operators(uid).await?;
         let (observed, finished) = {
             let mut known = inner.known.lock();
@@ -294,10 +301,23 @@ impl Copies for KubernetesBackend {
             inner.watch_jobs();
             inner.jobs.remove_ended(&inner.cluster).await;
         }
-        inner.look_at_operators().await;
+        let operated = inner.look_at_operators(None).await;
         inner.look_at_snapshot_class().await;
         let spared = inner.look_at_directories().await;
-        inner.remove_empty_namespaces().await.and(spared)
+        inner
+            .remove_empty_namespaces()
+            .await
+            .and(spared)
+            .and(operated)
+    }
+}
+
+impl Inner {
+    /// Forgets what an apply notes before the application has a ledger.
+    pub(super) fn forget_orders(&self, uid: AppUid) {
+        self.withheld.lock().remove(&uid);
+        self.parking.lock().remove(&uid);
+        self.rollouts.lock().remove(&uid);
     }
 }
 
@@ -314,7 +334,7 @@ impl KubernetesBackend {
         let (ledger, begun) = {
             let mut known = inner.known.lock();
             let Some(entry) = known.get_mut(&uid) else {
-                inner.withheld.lock().remove(&uid);
+                inner.forget_orders(uid);
                 return Ok(Deletion::Gone);
             };
             if entry.ledger.epoch > epoch {
@@ -355,7 +375,7 @@ impl KubernetesBackend {
             return Ok(Deletion::InProgress(vec![own.to_string()]));
         }
         inner.forget(uid);
-        inner.withheld.lock().remove(&uid);
+        inner.forget_orders(uid);
         inner.rewired.notify_one();
         inner
             .going

@@ -5,11 +5,11 @@ pub(super) mod continuing;
 mod cron;
 pub(super) mod ended;
 mod operated;
+pub(super) mod schedules;
 pub(super) mod waiting;
 pub(super) mod withheld;
 
 use std::collections::BTreeMap;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use krake_driver::KeepsJob;
@@ -29,8 +29,8 @@ pub(super) type Marks = [(&'static str, String); 2];
 pub(super) struct Jobs {
     /// The runs of each application's CronJobs, by the UID of the CronJob.
     runs: Mutex<BTreeMap<AppUid, BTreeMap<String, cron::Runs>>>,
-    /// The custom objects that own a running pod which does not always restart.
-    operated: Mutex<BTreeSet<(AppUid, String)>>,
+    /// The work of the custom objects of unknown kinds, by their titles.
+    operated: Mutex<BTreeMap<(AppUid, String), operated::Operated>>,
     /// The ended Jobs, by their namespace in the cluster and their label.
     ended: Mutex<BTreeMap<(String, String), ended::Job>>,
     /// The node's judgement of these.

@@ -29,7 +29,9 @@ impl Inner {
         ledger: &Ledger,
     ) -> Result<Option<(ObjectRef, Fingerprint)>, BackendError> {
         let object = reference(manifest)?;
-        if self.why_withheld(workload.uid, &object).is_some() {
+        if self.why_withheld(workload.uid, &object).is_some()
+            || workload.parked.contains(&object.title())
+        {
             return Ok(None);
         }
         let namespace = ledger.namespace.as_str();
@@ -56,12 +58,14 @@ impl Inner {
             return Ok(None);
         }
         let mut manifest = self
-            .prepare(workload, manifest, &api, namespace, namespaced)
+            .prepare_step(workload, (&object, manifest), &api, (namespace, namespaced))
             .await?;
         self.cache.watch(&self.cluster.client, &resource);
         if !self.may_build(&api, &object, &manifest, ledger).await? {
             return Ok(None);
         }
+        self.create_with_schedule(workload, (&api, &object), &manifest)
+            .await?;
         let continuation = Continuation::begin(workload, (&api, &object), &mut manifest).await?;
         let params = PatchParams::apply(MANAGER).force();
         let patch = Patch::Apply(&manifest);

@@ -6,9 +6,10 @@ use std::sync::{Arc, Weak};
 use krake_driver::{Observed, Phase};
 use krake_model::Viewed as _;
 use krake_model::cause::Cause;
+use krake_model::keys::STEP;
 use krake_workload::data::{CLAIM, is_numbered, mounted_by, templates_of};
 use krake_workload::is_custom;
-use krake_workload::jobs::JobView;
+use krake_workload::jobs::{JobKind, JobView};
 use krake_workload::pods::spec_in;
 use krake_workload::shipped::{has_ended_as, is_shipped};
 use serde_json::Value;
@@ -221,8 +222,14 @@ impl Inner {
     fn health_of(&self, known: &Known, object: &ObjectRef, found: Option<Arc<Value>>) -> Health {
         let (api, kind) = (&object.api_version, &object.kind);
         let ledger = &known.ledger;
-        if let Some(health) = known.plain_health(object) {
+        if let Some(health) =
+            (self.parked_health(ledger.uid, object)).or(known.plain_health(object))
+        {
             return health;
+        }
+        // A copy that is ready gets its CronJobs late in a move, and stays ready.
+        if object.has_kind(JobKind::CronJob) && known.applied.contains_key(object) {
+            return Health::done();
         }
         let unobserved = || Health::waiting("it is not observed yet");
         let Some(value) = found else {
@@ -252,7 +259,11 @@ impl Inner {
         if self.is_unseen(known, object, &value) {
             return Health::waiting("its controller has not written a status yet");
         }
-        let health = waiting::health(ledger, readiness::judge(api, kind, &value), &value);
+        let mut health = waiting::health(ledger, readiness::judge(api, kind, &value), &value);
+        if value.view().has(STEP) {
+            (health.message)
+                .get_or_insert_with(|| "it is creating the pods of a held rollout".into());
+        }
         let podless = known.podless.get(object);
         match podless.and_then(|podless| podless.refusal.clone()) {
             None => health,
@@ -400,6 +411,7 @@ impl Inner {
             self.observe_plain(known, &mut observed);
         }
         known.show_withheld(&self.cache, &mut observed);
+        self.observe_history(known, &mut observed);
         let warnings = [
             self.lacking(&known.ledger),
             self.jobs.failing_runs(&known.ledger),
@@ -412,6 +424,21 @@ impl Inner {
             observed.message = observed.warnings.first().map(|one| one.message.clone());
         }
         observed
+    }
+
+    /// Adds what another copy needs to continue this one.
+    fn observe_history(&self, known: &Known, observed: &mut Observed) {
+        let ledger = &known.ledger;
+        for (object, digest) in &ledger.finished {
+            match object.is_unknown() {
+                true => observed.ended.insert(digest.clone()),
+                false => observed.completed.insert(digest.clone()),
+            };
+        }
+        observed.parked = self.quiet(ledger.uid);
+        observed.awaits_hooks = ledger.release.iter().any(|release| !release.is_applied);
+        observed.schedules = self.schedules(ledger, &observed.jobs);
+        self.observe_rollouts(known, observed);
     }
 
     fn observe_objects(&self, known: &Known) -> Observed {
@@ -492,9 +519,6 @@ impl Inner {
             false => Phase::Progressing,
         };
         Observed {
-            uid: ledger.uid,
-            app: ledger.app.clone(),
-            epoch: ledger.epoch,
             phase,
             ready,
             wanted,
@@ -502,21 +526,19 @@ impl Inner {
             namespace: ledger.namespace.clone(),
             message,
             cause,
-            warnings: Vec::new(),
             services: self.services(ledger),
             works: works && !all,
             has_data: has_data || !claims.is_empty(),
             claims,
-            completed: ledger.finished.iter().map(|one| one.1.clone()).collect(),
             ends: super::origins::ends_of(ledger),
             homeless,
             unready,
             drifted: known.drifted,
             continues: continues || known.rewirings > 0 || self.has_new_answer(ledger),
-            objects: BTreeMap::new(),
             jobs: self.jobs.timed(&self.cache, ledger),
             widths: self.jobs.widths(&self.cache, known),
             runs: self.jobs.open_runs(ledger.uid),
+            ..Observed::new(ledger.uid, ledger.app.clone(), ledger.epoch)
         }
     }
 }

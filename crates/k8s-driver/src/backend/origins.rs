@@ -37,7 +37,7 @@ pub(super) fn created_empty(claim: &DynamicObject) -> Option<Timestamp> {
 pub(super) fn ends_of(ledger: &Ledger) -> Ends {
     let finished = ledger.finished.iter().map(|one| (one, false));
     let all = finished.chain(ledger.failed.iter().map(|one| (one, true)));
-    all.filter(|_| !ledger.app.is_plain())
+    all.filter(|((object, _), _)| !ledger.app.is_plain() && !object.is_unknown())
         .map(|((object, digest), has_failed)| {
             let (title, digest) = (format!("{}/{}", object.kind, object.name), digest.clone());
             (

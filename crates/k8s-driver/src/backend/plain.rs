@@ -10,6 +10,7 @@ use krake_driver::{BackendError, Code, Workload};
 use krake_model::AppKey;
 use krake_model::Viewed as _;
 use krake_model::backoff::Backoff;
+use krake_model::keys::STEP;
 use krake_workload::custom::{group_of, is_optional};
 use krake_workload::data::CLAIM;
 use krake_workload::hooks::Chart;
@@ -32,7 +33,6 @@ use super::sharing::{is_borrowed, may_share};
 use super::waves::waves;
 use super::{AT_ONCE, Inner, Known};
 use crate::cluster::call;
-use crate::leases;
 use crate::ledger::{Ledger, ObjectRef};
 use crate::movers::sidecar;
 
@@ -175,8 +175,8 @@ impl Inner {
                 self.note(ledger, true).await?;
             }
             if ledger.exclusive {
-                let (namespace, objects) = (&ledger.namespace, &ledger.objects);
-                leases::restart(&self.cluster, ledger.uid, namespace, objects).await?;
+                self.resume(workload, &ledger.namespace, &ledger.objects)
+                    .await?;
             }
             // Dropped objects go first, because a new one may need their port or their quota.
             let (ledger, going) = self.prune(begun).await?;
@@ -328,6 +328,8 @@ impl Inner {
             known.manifests.get(object) == Some(digest)
                 && applied.is_some_and(|applied| applied.uid == found.view().uid())
                 && !known.has_changed(object, found)
+                && !found.view().has(STEP)
+                && !workload.parked.contains(&object.title())
                 && (known.rewirings == 0 || !is_service(object))
                 && (!object.has_kind(JobKind::CronJob)
                     || is_paused(found) == (order.is_paused || is_paused(manifest)))

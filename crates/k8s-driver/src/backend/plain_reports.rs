@@ -10,6 +10,7 @@ use krake_workload::list;
 use krake_workload::shipped::origin;
 use serde_json::{Map, Value, json};
 
+use super::jobs::schedules::inherited;
 use super::plain::Setback;
 use super::sharing::is_borrowed;
 use super::{Inner, Known};
@@ -73,6 +74,9 @@ fn report_of(kind: &str, found: &Value) -> Option<ObjectReport> {
     if let Some(fields) = status.as_object_mut() {
         // Metrics change all the time, and do not belong in the catalog.
         fields.remove("currentMetrics");
+        if inherited(found).is_some_and(|schedule| !schedule.has_run) {
+            fields.remove("lastScheduleTime");
+        }
         fields.retain(|key, value| {
             !is_large || key == "conditions" || value.to_string().len() < REFUSAL_BYTES_MAX
         });

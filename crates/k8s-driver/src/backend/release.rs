@@ -175,7 +175,7 @@ impl Inner {
         let calls = stream::iter(calls).buffer_unordered(AT_ONCE);
         calls.try_collect::<()>().await?;
         self.forget(uid);
-        self.withheld.lock().remove(&uid);
+        self.forget_orders(uid);
         self.rewired.notify_one();
         let params = DeleteParams::background();
         call_unless(404, "removing the ledger", api.delete(&name, &params))

@@ -6,7 +6,7 @@ use k8s_openapi::ByteString;
 use krake_driver::{BackendError, Code, Workload};
 use krake_model::Viewed as _;
 use krake_model::keys::SOURCE;
-use krake_model::keys::{APP_ANNOTATION, MIRROR_LABEL, UID_LABEL};
+use krake_model::keys::{APP_ANNOTATION, MIRROR_LABEL, SCHEDULE, STEP, UID_LABEL};
 use krake_workload::custom::is_optional;
 use krake_workload::data::CLAIM;
 use krake_workload::jobs::has_end;
@@ -206,6 +206,10 @@ fn drop_server_fields(manifest: &mut Value) {
     let metadata = manifest.get_mut("metadata").and_then(Value::as_object_mut);
     if let Some(metadata) = metadata {
         metadata.retain(|key, _| !METADATA.contains(&key.as_str()));
+        if let Some(Value::Object(annotations)) = metadata.get_mut("annotations") {
+            // An object that was exported from a site may have that site's notes.
+            annotations.retain(|key, _| ![SCHEDULE, STEP].contains(&key.as_str()));
+        }
     }
     let is_service = manifest["apiVersion"] == "v1" && manifest["kind"] == "Service";
     let spec = manifest.get_mut("spec").and_then(Value::as_object_mut);

@@ -3,10 +3,13 @@
 
 use krake_model::continuity::{Unready, UnreadyState};
 use krake_model::jobs::JobState;
+use krake_model::{Timestamp, Viewed as _};
 use krake_workload::hooks::Event;
 use krake_workload::jobs::{JobKind, JobView, Suspension};
 use krake_workload::list;
+use krake_workload::rollouts::has_older_pods;
 use krake_workload::shipped::has_ended_as;
+use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::{Inner, Known};
@@ -31,11 +34,20 @@ pub(super) fn hook(ledger: &Ledger, ready: u32) -> Option<Unready> {
     })
 }
 
-/// Whether a workload has pods of an earlier version.
-fn has_older_pods(found: &Value) -> bool {
-    let count = |field: &str| found["status"][field].as_u64().unwrap_or(0);
-    count("replicas") > count("updatedReplicas")
-        || count("currentNumberScheduled") > count("updatedNumberScheduled")
+/// When work began. Not every operator says so, and a controller says it a moment late. A Pod
+/// without that time has no Kubernetes node yet.
+fn start_of(object: &ObjectRef, found: &Value) -> Option<Timestamp> {
+    let stated = Timestamp::deserialize(&found["status"]["startTime"]).ok();
+    let created = found.view().created();
+    stated.or(created.filter(|_| !object.has_kind(JobKind::Pod)))
+}
+
+fn has_one_try(object: &ObjectRef, found: &Value) -> bool {
+    let spec = &found["spec"];
+    object.has_kind(JobKind::Pod) && spec["restartPolicy"] == "Never"
+        || [spec, &spec["runPolicy"]]
+            .iter()
+            .any(|it| it["backoffLimit"] == 0)
 }
 
 impl Inner {
@@ -92,7 +104,7 @@ impl Inner {
             return None;
         } else if health.broken
             && found.map_or(object.has_kind(JobKind::Job), |found| {
-                object.job(found).is_some()
+                object.job(found).is_some() || has_ended_as(&object.kind, found)
             })
         {
             UnreadyState::Failed
@@ -101,9 +113,12 @@ impl Inner {
         } else {
             UnreadyState::Starting
         };
+        let work = found.filter(|_| state == UnreadyState::Running);
         Some(Unready {
             name: object.title(),
             state,
+            started: work.and_then(|found| start_of(object, found)),
+            has_one_try: work.is_some_and(|found| has_one_try(object, found)),
             ready: health.ready,
             is_outdated: health.ready > 0
                 && object.api_version == "apps/v1"

@@ -19,7 +19,7 @@ use crate::movers::volumes::users;
 use crate::readiness::end_of;
 
 /// Whether a pod belongs to an object, or to one of its `ReplicaSets` or Jobs.
-fn belongs_to(pod: &Value, object: &Value) -> bool {
+pub(super) fn belongs_to(pod: &Value, object: &Value) -> bool {
     let mut owners = pod.view().owners().iter();
     owners.any(|owner| {
         let name = owner["name"].as_str().unwrap_or_default();

@@ -12,7 +12,8 @@ use super::templates::Built;
 use super::volumes::writers;
 use crate::trouble;
 
-const NAME: &str = "krake-pause";
+/// The name of its container.
+pub(crate) const NAME: &str = "krake-pause";
 /// The annotation of a pod that tells clients which container to show.
 pub(crate) const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
 

@@ -224,12 +224,21 @@ fn timed(
     };
     let is_optional = broken.is_empty() && problem.policy.migration_enabled.is_none();
     if problem.has_pending_job() && is_optional {
+        let price = match problem.needs.has_data {
+            true => "; that also allows a start with empty volumes",
+            false => "",
+        };
         return stay(
             format!(
-                "{current} stays: it has a Job, which would start over elsewhere; to allow that, set `spec.migration.enabled: true`"
+                "{current} stays: it has a Job, which would start over elsewhere; to allow that, set `spec.migration.enabled: true`{price}"
             ),
             None,
         );
+    }
+    let is_asked = hard || mended.is_some() || is_drawn(best, own);
+    let is_for_score = !is_asked && broken.iter().all(|one| one.filter == Filter::Stale);
+    if let Some(hold) = problem.restrictions.hold.as_ref().filter(|_| is_for_score) {
+        return stay(format!("{current} stays: {hold}"), None);
     }
     let since = problem
         .better_since

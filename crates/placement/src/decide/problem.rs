@@ -185,7 +185,7 @@ pub struct Problem {
     pub now: Timestamp,
     /// The site that was better at the previous decision, and since when another site has been.
     pub better_since: Option<(Target, Timestamp)>,
-    /// The owner's rules among the refusals of the sites. The decision does not read them.
+    /// The owner's rules. The decision reads only their hold: the others are refusals of sites.
     pub restrictions: Restrictions,
 }
 
@@ -212,12 +212,17 @@ pub struct Restrictions {
     pub is_unproven: bool,
     /// Names a claim that a move would leave behind.
     pub anchor: Option<String>,
+    /// Why it does not move for a better score, and how its user allows that.
+    pub hold: Option<String>,
 }
 
 impl Problem {
-    /// Whether the application has neither data nor a Job that a move would end.
+    /// Whether a move would cost the application neither data, nor work, nor a promise.
     pub(crate) fn loses_nothing(&self) -> bool {
-        !self.needs.has_data && !self.has_pending_job() && self.activity != Activity::RunsJobs
+        !self.needs.has_data
+            && !self.has_pending_job()
+            && self.activity != Activity::RunsJobs
+            && self.restrictions.hold.is_none()
     }
 
     /// Whether a Job keeps the application from moving to a better site, where it would start over.

@@ -736,6 +736,11 @@ mod tests {
             completed: BTreeSet::new(),
             unready: Vec::new(),
             replicas: BTreeMap::new(),
+            ended: BTreeSet::new(),
+            rollouts: BTreeMap::new(),
+            schedules: BTreeMap::new(),
+            is_parked: false,
+            awaits_hooks: false,
         };
         is(
             &report,

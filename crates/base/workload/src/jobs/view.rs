@@ -113,6 +113,9 @@ impl<'a> JobEnd<'a> {
         };
         let word = match kind {
             JobKind::Pod => &status["phase"],
+            JobKind::RayJob if krake_model::jobs::is_aborted(status) => {
+                return Some(Self::Failed(status["message"].as_str()));
+            }
             JobKind::RayJob => &status["jobDeploymentStatus"],
             _ => {
                 let failed = holds("Failed").map(|failed| Self::Failed(failed["message"].as_str()));

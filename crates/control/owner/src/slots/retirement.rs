@@ -22,7 +22,9 @@ impl Round<'_> {
             if self.changes.len() >= CHANGES_MAX {
                 return;
             }
-            self.due = self.due.min(next_verdict(&slot.view, self.world));
+            self.due = self
+                .due
+                .min(next_verdict(&slot.view, &slot.memory.planner, self.world));
             let mut next = self.withdraw(at, assign.clone());
             // While it waits, it takes no part in a rollout, and leaves the Jobs to another slot.
             let variant = &mut self.slots[at].variant;

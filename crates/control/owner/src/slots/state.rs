@@ -12,9 +12,11 @@ use krake_model::{Resources, Steady};
 use krake_placement::wishes::OtherSlots;
 use krake_spec::several::Sites;
 
+use super::Slots;
 use super::rollout::Trial;
 use super::{Round, runs};
 use crate::classify::{State, classify, note_silence};
+use crate::controllers::Inherited;
 use crate::variant::variant_at;
 use crate::world::World;
 use crate::{Memory, RevisionSummary, Room, StoredApp};
@@ -89,8 +91,9 @@ pub(super) struct SlotState {
 }
 
 /// The application without anything that belongs to a slot.
-pub(super) fn template(app: &StoredApp) -> StoredApp {
+pub(super) fn template(app: &StoredApp, stored: &Slots) -> StoredApp {
     let mut template = app.clone();
+    template.inherited = Some(Arc::new(Inherited::of(app, stored)));
     (template.assign, template.decision, template.earlier) = (None, None, None);
     template.status = ApplicationStatus::default();
     template.overrides = None;

@@ -16,6 +16,7 @@ use krake_model::several::{RolloutState, RolloutStatus, SlotNumber};
 
 use super::Round;
 use super::state::SlotState;
+use crate::controllers;
 use crate::status::{condition, has_completed, runs, says_the_same, status, traffic, wishes_met};
 use crate::{Memory, StoredApp, departed, losses};
 
@@ -146,6 +147,7 @@ impl Round<'_> {
             merged
                 .failed_jobs
                 .extend(status.failed_jobs.iter().cloned());
+            controllers::merge(&mut merged.schedules, &status.schedules);
             merged.claims.extend(status.claims.iter().cloned());
             merged
                 .completed_jobs

@@ -105,6 +105,10 @@ pub(crate) enum Seen {
     PreemptedForService,
     /// A site restarts while its queue has tickets.
     QueueLost,
+    /// The old copy of a move stops its StatefulSet.
+    Parked,
+    /// A scheduled time falls into a move, and its run starts late.
+    LateRun,
 }
 
 /// What the checks remember.
@@ -121,6 +125,8 @@ pub(crate) struct Checks {
     pub(crate) writes: BTreeMap<usize, Writes>,
     /// The last accident of each application, while its user has not accepted it.
     pub(crate) accidents: BTreeMap<usize, Accident>,
+    /// The runs of each application's CronJob.
+    pub(crate) runs: BTreeMap<usize, crate::controllers::Runs>,
     pub(crate) seen: BTreeSet<Seen>,
 }
 
@@ -146,6 +152,7 @@ impl Simulation {
                 self.check_slots(self.app(app))?;
                 continue;
             }
+            self.check_controllers(app)?;
             self.check_returns(app)?;
             if self.has_movers {
                 self.check_writes(app)?;

@@ -14,6 +14,7 @@ use serde_json::Value;
 use crate::arrays::Indexed;
 use crate::catalog::GRACE;
 use crate::contents::{Contents, JOB_TIME};
+use crate::controllers::Controllers;
 use crate::returns::Past;
 use crate::transfers::Mover;
 
@@ -43,6 +44,8 @@ pub(crate) struct Copy {
     pub(crate) pods: Vec<Pod>,
     /// Its Jobs, and when they end.
     pub(crate) jobs: Vec<(Value, Steady)>,
+    /// Its StatefulSet and its CronJob.
+    pub(crate) controllers: Controllers,
     /// The part of an array, if it runs one instead of these pods and Jobs.
     pub(crate) part: Option<Indexed>,
     /// When its pods were told to end, because it is deleted or has no lease.
@@ -57,6 +60,7 @@ impl Copy {
             assignment: assignment.clone(),
             pods: Vec::new(),
             jobs: Vec::new(),
+            controllers: Controllers::default(),
             part: None,
             stopped: None,
             guarded_until: None,
@@ -105,6 +109,9 @@ impl Cluster {
         for copy in self.copies.values_mut() {
             if copy.guarded_until.is_some_and(|until| now >= until) {
                 copy.stopped.get_or_insert(now);
+            }
+            if copy.stopped.is_none() {
+                copy.controllers.pass(now);
             }
             // As with `minReadySeconds`, a pod that crashes does not replace one that works.
             if copy.pods.last().is_some_and(|pod| {
@@ -209,7 +216,7 @@ impl Cluster {
             ..Unready::default()
         }));
         let ended = copy.jobs.iter().filter(|(_, end)| now >= *end);
-        let observed = Observed {
+        let mut observed = Observed {
             completed: ended.map(|(job, _)| krake_workload::digest(job)).collect(),
             works: unready.iter().all(|one| one.state == UnreadyState::Running),
             phase: if unready.is_empty() {
@@ -224,6 +231,7 @@ impl Cluster {
             claims: claims.collect(),
             ..empty
         };
+        copy.controllers.observe(now, &mut observed);
         Some(Observed {
             has_data: !observed.claims.is_empty(),
             ..observed

@@ -181,6 +181,7 @@ impl Simulation {
         let mut all = manifests(&image, claim.as_deref());
         all.extend(self.has_movers.then(|| crate::contents::job(&image)));
         let before = self.app(app).spec.source.manifests.iter();
+        all.extend(crate::controllers::kept(before.as_slice(), &image));
         all.extend(before.filter(|job| crate::power::is_limited(job)).cloned());
         self.commit(app, |app| app.edit(|spec| spec.source.manifests = all));
     }

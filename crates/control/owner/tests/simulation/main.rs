@@ -16,6 +16,7 @@ mod catalog;
 mod checks;
 mod cluster;
 mod contents;
+mod controllers;
 mod custody;
 mod damage;
 mod exchanges;
@@ -111,6 +112,12 @@ enum Mistake {
     StartsLastReady,
     /// A holder of a sealed namespace starts a copy on the volumes that the owner names.
     TrustsOwner,
+    /// A site runs the singletons that it should park.
+    IgnoresParking,
+    /// A site creates a CronJob without the runs of earlier copies.
+    ForgetsSchedules,
+    /// A site gives each pod of a new copy the present template.
+    ForgetsRollouts,
 }
 
 /// The whole federation.

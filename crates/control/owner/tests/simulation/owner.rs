@@ -220,6 +220,8 @@ impl Simulation {
                 kinds: Arc::new(
                     [
                         "apps/v1/Deployment",
+                        "apps/v1/StatefulSet",
+                        "batch/v1/CronJob",
                         "batch/v1/Job",
                         "v1/PersistentVolumeClaim",
                     ]

@@ -207,6 +207,8 @@ impl Site {
                 };
                 if refusal.is_none() {
                     self.cluster.apply(assignment, &manifests, now);
+                    let copy = self.cluster.copies.get_mut(&uid).unwrap();
+                    copy.controllers.apply(&run, now, mistake);
                     self.power.apply(&run, now, mistake);
                     // The driver writes the lease for the guard before any pod.
                     if let Some(end) = guarded.filter(|_| mistake != Some(Mistake::NoGuard)) {
@@ -218,6 +220,10 @@ impl Site {
                     .map(|error| Reports { node, assignment }.not_applied(before.as_ref(), &error))
             }
         };
+        if let (Ok((_, Some(observed))), Some(report)) = (&answer, &mut report) {
+            run.report_parked(Some(observed), report);
+            run.report_rollouts(observed, |_, template| template.clone(), report);
+        }
         if answer.is_ok() {
             self.start_jobs(&run, now, mistake);
             self.tend_resumable(&run, report.as_mut(), now, mistake);

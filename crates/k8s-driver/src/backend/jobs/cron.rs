@@ -55,6 +55,7 @@ fn time<'a>(cron: &'a Value, field: &str) -> Option<&'a str> {
 
 fn is_unproven(cron: &Value) -> bool {
     !JobView::live(JobKind::CronJob, cron).is_paused()
+        && super::schedules::inherited(cron).is_none()
         && time(cron, "lastSuccessfulTime") < time(cron, "lastScheduleTime")
 }
 

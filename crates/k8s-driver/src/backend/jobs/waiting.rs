@@ -265,10 +265,9 @@ impl Inner {
     /// Lets the next apply create a Job that is withheld. Returns whether it is one.
     fn let_come(&self, app: AppUid, label: &str) -> bool {
         let (mut known, (kind, name)) = (self.known.lock(), JobKind::split(label));
-        let turn = known
-            .get_mut(&app)
-            .and_then(|known| known.turns.get_mut(&ObjectRef::of_job(kind, name)));
-        let Some(turn) = turn else {
+        let mut turns = known.get_mut(&app).into_iter().flat_map(|it| &mut it.turns);
+        let turn = turns.find(|(object, _)| object.has_kind(kind) && object.name == name);
+        let Some((_, turn)) = turn else {
             return false;
         };
         turn.has_come = true;

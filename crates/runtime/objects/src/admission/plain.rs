@@ -190,6 +190,10 @@ impl Checks {
         let is_sealed = seals.holders(catalog, write.namespace()).is_some();
         let feature = if write.is_job() && !is_sealed {
             Feature::Batches
+        } else if JobKind::of(write.object)
+            .is_some_and(|kind| write.object["apiVersion"] != kind.api_version())
+        {
+            Feature::Unreleased
         } else {
             Feature::Work
         };

@@ -22,6 +22,7 @@ use krake_node_catalog::controller::{Queue, Reconciler, Requeue};
 use krake_node_catalog::records::{self, CopyReport};
 use krake_workload::needs::needs_of;
 use parking_lot::Mutex;
+use serde_json::Value;
 use tokio::sync::broadcast::error::RecvError;
 use tracing::{debug, info, warn};
 
@@ -44,6 +45,8 @@ use crate::ledger::Offer;
 const FAILED_PAUSE: Duration = Duration::from_secs(5);
 /// The pause in which the changes of a Job and its pods gather. A start causes several of them.
 const JOB_PAUSE: Duration = Duration::from_millis(100);
+/// The pause between two reconciliations of a copy whose singletons are stopping.
+const PARKING_PAUSE: Duration = Duration::from_millis(500);
 /// The pause between two reconciliations of an application that is being released or sealed.
 const RELEASE_PAUSE: Duration = Duration::from_secs(1);
 
@@ -435,6 +438,7 @@ impl Copies {
             // The ledger keeps the version that runs.
             let mut report = self.context.reports(assignment).failed(observed, why, true);
             report.cause = Some(krake_model::cause::Cause::Limit);
+            run.report_parked(observed, &mut report);
             self.jobs.report(backend, &run, observed, report).await;
             return Some(self.context.queue.backoff(app).max(FAILED_PAUSE));
         }
@@ -492,10 +496,26 @@ impl Copies {
             Some(observed) => self.origins.note(backend, run, observed).await,
             None => (None, false),
         };
-        let report = CopyReport { origin, ..report };
+        let mut report = CopyReport { origin, ..report };
+        run.report_parked(observed, &mut report);
+        run.report_left_out(&mut report);
+        if let Some(observed) = observed.filter(|found| !found.rollouts.is_empty()) {
+            let seals = &self.context.federation.seals;
+            let holding = seals.get(&run.assignment.app.namespace);
+            let keys = holding.and_then(|holding| holding.held().keys.clone());
+            let seal = |workload: &str, template: &Value| match &keys {
+                Some(keys) => keys.seal_template(workload, template),
+                None => template.clone(),
+            };
+            run.report_rollouts(observed, seal, &mut report);
+        }
+        let parking = run
+            .continuation
+            .is_awaited(&report)
+            .then_some(PARKING_PAUSE);
         let pause = self.jobs.report(backend, run, observed, report).await;
         let retry = is_due.then(|| self.context.queue.backoff(&run.assignment.app));
-        pause.into_iter().chain(retry).min()
+        pause.into_iter().chain(retry).chain(parking).min()
     }
 
     /// Applies an assignment. `before` is the state of the copy until now.
@@ -522,6 +542,9 @@ impl Copies {
                     earlier_uses: self.context.earlier_uses(app, &assignment.manifests),
                     jobs: self.jobs.orders(run),
                     finished: self.jobs.finished(assignment),
+                    parked: run.continuation.parked.clone().unwrap_or_default(),
+                    rollouts: run.continuation.rollouts.clone(),
+                    schedules: run.continuation.schedules.clone(),
                     ..workload_of(assignment)
                 })
                 .await
@@ -553,7 +576,8 @@ impl Copies {
         }
         info!(%app, code = ?error.code, %error, "could not be applied");
         // A refused change of another object must not make a Job miss its deadline.
-        let report = self.context.reports(assignment).not_applied(before, &error);
+        let mut report = self.context.reports(assignment).not_applied(before, &error);
+        run.report_parked(before, &mut report);
         self.jobs.report(backend, run, before, report).await;
         let least = if error.code.is_temporary() {
             Duration::ZERO

@@ -258,6 +258,11 @@ impl Holder {
                 });
             }
             if let Order::Run(run) = order {
+                for (workload, rollout) in &mut run.continuation.rollouts {
+                    for template in &mut rollout.templates {
+                        *template = keys.open_template(workload, template).unwrap_or_default();
+                    }
+                }
                 let manifests = &mut run.assignment.manifests;
                 open(manifests);
                 let policy = policy(app, manifests);

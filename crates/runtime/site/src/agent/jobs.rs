@@ -475,6 +475,7 @@ impl Jobs {
             let is_passed_on =
                 run.is_outgoing && JobKind::CronJob.name_in(&job.component).is_none();
             (run.holds_runs || is_passed_on) && !is_awaited
+                || run.continuation.parks(&job.component)
         };
         let planner = Planner {
             assignment: &run.assignment,

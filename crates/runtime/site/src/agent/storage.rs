@@ -345,8 +345,8 @@ impl Storage {
                     && Claims::of(&one.manifests).named.contains(&keeping.claim)
             });
         let assign = catalog.read(&records::assign_key(app));
-        let object = catalog.read(&records::app_key(app));
-        let object = object.map(|(object, _)| object).unwrap_or_default();
+        let object = federation.application(app, |stored| stored.application().ok()?.cloned());
+        let object = object.unwrap_or_default();
         let status = ApplicationStatus::deserialize(&object["status"]).unwrap_or_default();
         let successor = assign.as_ref().map(|(assign, _)| Successor {
             assign,

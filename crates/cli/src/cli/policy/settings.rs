@@ -19,7 +19,7 @@ const SEVERAL: &[&[&str]] = &[
     &["placement", "spread"],
 ];
 /// What `--unset` takes, each with the fields that it removes.
-const REMOVABLE: [(&str, &[&[&str]]); 10] = [
+const REMOVABLE: [(&str, &[&[&str]]); 13] = [
     ("require", &[&["placement", "require"]]),
     ("weight", &[&["placement", "weights"]]),
     ("sites", SEVERAL),
@@ -28,7 +28,10 @@ const REMOVABLE: [(&str, &[&[&str]]); 10] = [
     ("standby", &[&["standby"]]),
     ("copy-data", &[&["migration", "data"]]),
     ("copy-after-stop", &[&["migration", "copyAfterStop"]]),
+    ("strategy", &[&["migration", "strategy"]]),
+    ("ready-timeout", &[&["migration", "readyTimeout"]]),
     ("failover", &[&["failover", "mode"]]),
+    ("detect-after", &[&["failover", "detectAfter"]]),
     ("failover-after", &[&["standby", "failoverAfter"]]),
 ];
 
@@ -75,10 +78,21 @@ pub struct Settings {
     /// Copy volumes that cannot be mounted twice after the stop; it is down for the whole copy
     #[arg(long)]
     copy_after_stop: bool,
+    /// In a move, overlap both copies, or delete the old one first [default: surge]. Either lets
+    /// StatefulSets and Deployments with Recreate move for a better score, with an outage
+    #[arg(long, value_name = "surge|recreate", value_parser = ["surge", "recreate"], hide_possible_values = true)]
+    strategy: Option<String>,
+    /// How long a new copy may take to become ready [default: 5m, or what its manifests state]
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    ready_timeout: Option<String>,
     /// What happens when its site is lost. With `prompt`, volumes start empty [default: prompt;
     /// with volumes, never]
     #[arg(long, value_enum, value_name = "MODE")]
     failover: Option<Failover>,
+    /// How long its site may be silent before it counts as lost [default: 15s; for running Jobs, up
+    /// to 5m]
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    detect_after: Option<String>,
     /// Start from the standby when the site has been silent for this long; needs --failover
     /// exclusive
     #[arg(long, value_name = "TIME", value_parser = time)]
@@ -214,7 +228,10 @@ impl Settings {
                 "copyAfterStop",
                 json!(self.copy_after_stop.then_some(true)),
             ),
+            ("migration", "strategy", json!(self.strategy)),
+            ("migration", "readyTimeout", json!(self.ready_timeout)),
             ("failover", "mode", json!(mode)),
+            ("failover", "detectAfter", json!(self.detect_after)),
         ] {
             if !value.is_null() {
                 spec[part][key] = value;
@@ -270,7 +287,13 @@ pub(super) fn lines(spec: &Value) -> Vec<String> {
             "copy-after-stop",
             shown(&spec["migration"]["copyAfterStop"], ""),
         ),
+        ("strategy", shown(&spec["migration"]["strategy"], "")),
+        (
+            "ready-timeout",
+            shown(&spec["migration"]["readyTimeout"], ""),
+        ),
         ("failover", failover.replace("prompt", "immediate")),
+        ("detect-after", shown(&spec["failover"]["detectAfter"], "")),
         (
             "failover-after",
             shown(&spec["standby"]["failoverAfter"], ""),

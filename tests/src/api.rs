@@ -9,8 +9,9 @@ use std::time::Duration;
 use http::{Method, Request};
 use kube::discovery::Scope;
 use serde_json::Value;
+use tokio_util::task::AbortOnDropHandle;
 
-use crate::client::{ANSWER_WITHIN, Changes, exchange};
+use crate::client::{ANSWER_WITHIN, Changes, exchange, watch};
 use crate::testnet::wait_with;
 use crate::{Site, succeeded, wait_for};
 
@@ -111,6 +112,25 @@ impl Site {
     /// Reads a path of the site's cluster.
     pub fn cluster_raw(&self, path: &str) -> Output {
         send(&self.kubeconfig, Method::GET, path, None)
+    }
+
+    /// Like [`Site::request`], to the site's cluster.
+    pub fn cluster_request(&self, method: Method, path: &str, body: Option<&Value>) -> Output {
+        send(&self.kubeconfig, method, path, body)
+    }
+
+    /// Calls `note` with each event about these objects of the site's cluster, until the result is
+    /// dropped. `note` must not block, because all requests share its thread.
+    pub fn cluster_events(
+        &self,
+        arguments: &[&str],
+        note: impl Fn(Value) + Send + Sync + 'static,
+    ) -> AbortOnDropHandle<()> {
+        watch(&self.kubeconfig, watch_path(arguments), move |line| {
+            if let Ok(event) = serde_json::from_str(line) {
+                note(event);
+            }
+        })
     }
 
     /// The node's answer to a GET request.

@@ -114,7 +114,7 @@ const CASES: &[Case] = cases![
         why_the_cluster_refuses_pods_is_told,
         what_never_got_a_volume_has_no_data,
         a_claim_without_a_class_gets_a_volume,
-        what_is_paused_or_suspended_is_ready,
+        a_paused_deployment_is_ready_only_with_its_pods,
     ],
     continuing: [
         a_job_that_cannot_skip_runs_whole,

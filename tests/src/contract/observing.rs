@@ -194,18 +194,28 @@ pub(super) async fn a_claim_without_a_class_gets_a_volume(site: Site) -> Result<
     delete(&backend, &workload).await
 }
 
-pub(super) async fn what_is_paused_or_suspended_is_ready(site: Site) -> Result<()> {
+pub(super) async fn a_paused_deployment_is_ready_only_with_its_pods(site: Site) -> Result<()> {
     let backend = site.backend().await?;
     let mut paused = deployment("paused", 1, "x:1", "10m");
     paused["spec"]["paused"] = true.into();
     let template = json!({"spec": {"restartPolicy": "Never", "containers": [{"name": "main", "image": "x:1"}]}});
     let job = json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "import"},
         "spec": {"suspend": true, "template": template}});
-    let web = deployment("web", 1, "x:1", "10m");
-    let workload = site.app("shop", vec![web, paused, job]);
+    let mut workload = site.app("shop", vec![paused, job]);
     apply(&backend, &workload).await?;
-    let seen = ready(&backend, workload.uid).await?;
-    ensure!((seen.ready, seen.wanted) == (1, 1), "{seen:?}");
+    let seen = backend.observe_one(workload.uid).await?;
+    ensure!(
+        seen.as_ref().is_some_and(|seen| seen.phase != Phase::Ready),
+        "{seen:?}"
+    );
+    for is_paused in [false, true] {
+        workload.components[0]["spec"]["paused"] = is_paused.into();
+        workload.epoch.index += 1;
+        apply(&backend, &workload).await?;
+        // The suspended Job is ready without a pod.
+        let seen = ready(&backend, workload.uid).await?;
+        ensure!((seen.ready, seen.wanted) == (1, 1), "{seen:?}");
+    }
     delete(&backend, &workload).await
 }
 

@@ -158,6 +158,7 @@ fn a_drain_repeats_no_finished_index() {
 fn a_job_that_stays_skips_its_finished_indexes_after_a_failover() {
     let net = &Testnet::small(&["--sites=3", "--no-gateways"]);
     let runs = Runs::record(net);
+    succeeded(&ctl(net, "set --detect-after 15s"));
     succeeded(&node(net).apply(&tied(sweep("array", "Indexed", 6, SHORT))));
     has_done(net, "array", 2);
     net.run(&["chaos", "kill", "stockholm"]);

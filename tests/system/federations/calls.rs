@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use krake_tests::apps::{app, ctl, ctl_with, node, runs_only_at, says, serving, serving_at};
-use krake_tests::{Testnet, refused, succeeded, wait_for, while_asking};
+use krake_tests::{Testnet, refused, succeeded, wait_for};
 use serde_json::{Value, json};
 
 use crate::gateways::page;
@@ -121,14 +121,15 @@ fn an_offered_service_and_its_pods_follow_both_namespaces() {
         let wrong = pages.find(|(pod, page)| !page.contains(&format!("pod {pod} at")));
         wrong.map_or(Ok(()), |(pod, page)| Err(format!("{pod}: {page}")))
     });
-    while_asking(ask, || move_database(net, "dresden"));
+    // The pods stop before they start elsewhere, and then answer at the same addresses.
+    move_database(net, "dresden");
+    wait_for("the pods answer again", SOON, || ask().ok());
     wait_for("the pods here have the names", SOON, || {
         resolve(net, "dresden", "db-0").is_none().then_some(())
     });
-    while_asking(ask, || {
-        succeeded(&ctl(net, "move objects -n shop --to paris"));
-        pods_answer(net, "dresden", "paris");
-    });
+    succeeded(&ctl(net, "move objects -n shop --to paris"));
+    pods_answer(net, "dresden", "paris");
+    wait_for("the pods answer again", SOON, || ask().ok());
     assert_eq!(uid(), first);
 
     succeeded(&ctl(net, "move front --to stockholm"));

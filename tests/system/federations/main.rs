@@ -12,6 +12,7 @@ mod catalog;
 mod charts;
 mod clients;
 mod consensus;
+mod continuation;
 mod contract;
 mod custom;
 mod dependents;

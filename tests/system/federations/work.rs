@@ -77,6 +77,7 @@ fn pods_use_all_sites_keep_their_logs_and_never_start_twice() {
         effects.contains("Pod/once") && !effects.contains("do not move"),
         "{effects}"
     );
+    succeeded(&ctl(net, "set --detect-after 15s"));
     net.run(&["chaos", "kill", "stockholm"]);
     runs.until(2, SOON, |run| run.name == "again");
     until("the Pod has failed", || phase(net, "once") == "Failed");

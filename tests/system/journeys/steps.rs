@@ -187,6 +187,8 @@ impl Team {
                 ),
                 (" --volumes each".into(), self.sites > 1 && self.has_volume),
                 (" --standby 1m".into(), self.has_standby),
+                (" --detect-after 15s".into(), true),
+                (" --strategy surge".into(), !self.has_volume),
             ] {
                 flags.extend(applies.then_some(more));
             }

@@ -144,6 +144,11 @@ impl Team {
                 spec["placement"][key] = value;
             }
         }
+        // Its Jobs allow no retry, and its web server stops before it moves.
+        spec["failover"] = json!({"detectAfter": "15s"});
+        if !self.has_volume {
+            spec["migration"] = json!({"strategy": "surge"});
+        }
         if self.has_standby {
             spec["standby"] = json!({"every": "1m"});
         }

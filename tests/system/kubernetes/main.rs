@@ -8,6 +8,7 @@ mod differential;
 mod differential_builtin;
 mod federation;
 mod placement;
+mod promises;
 mod restart;
 mod scheduler;
 mod setup;

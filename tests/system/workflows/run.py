@@ -80,6 +80,11 @@ def namespace(prefix: str) -> Iterator[str]:
     name = f"{prefix}-{uuid.uuid4().hex[:4]}"
     kubectl(f"create namespace {name}")
     try:
+        if prefix == "killed":
+            # The tool repeats its short tasks sooner than they would wait for their site.
+            spec = {"source": {"namespace": {}}, "failover": {"detectAfter": "15s"}}
+            policy = {"apiVersion": "krake.dev/v1", "kind": "Application", "spec": spec}
+            kubectl(f"apply --namespace={name} -f -", policy | {"metadata": {"name": "objects"}})
         yield name
     finally:
         kubectl(f"delete jobs,pods --all --namespace={name} --wait=false")

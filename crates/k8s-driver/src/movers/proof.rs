@@ -10,6 +10,7 @@ use krake_model::keys::ARRIVED;
 use krake_model::transfer::{Doubt, Evidence};
 use krake_model::{Timestamp, Viewed as _};
 use krake_workload::data::{is_numbered, templates_of};
+use krake_workload::jobs::JobKind;
 use krake_workload::list;
 use krake_workload::pods::spec_in;
 use serde::Deserialize as _;
@@ -325,6 +326,20 @@ fn visit(pod: &Value, claim: &str, now: Timestamp) -> Option<(Timestamp, Timesta
     Some((start, end.unwrap_or(start)))
 }
 
+/// Whether a Job among the manifests may write the claim of a workload. Its pod may have come and
+/// gone while the node was down.
+pub(crate) fn has_maintenance(manifests: &[Value], claim: &str) -> bool {
+    let jobs = manifests.iter().filter(|job| JobKind::of(job).is_some());
+    let mut specs = jobs.filter_map(spec_in).map(|(_, spec)| spec);
+    let may_write = |spec: &Value| {
+        let mut containers = list(spec, "initContainers")
+            .iter()
+            .chain(list(spec, "containers"));
+        containers.any(|container| writes(spec, container, claim, &[]))
+    };
+    specs.any(may_write) && !workloads(manifests, claim).is_empty()
+}
+
 /// The doubt about a claim that another pod has written while its workload was not ready, as in
 /// maintenance on a stopped database. Only that workload can prove the data afterwards.
 fn maintenance(pods: &[Value], claim: &str, trial: &Trial<'_>) -> Option<Doubt> {
@@ -637,6 +652,21 @@ mod tests {
         assert_eq!(evidence(&[]), Some(Failing));
         assert_eq!(evidence(std::slice::from_ref(&ready)), Some(Failing));
         assert_eq!(evidence(&[owned(ready)]), None);
+    }
+
+    #[test]
+    fn a_job_that_a_new_process_has_not_seen_holds_the_capture_of_a_stopped_workload() {
+        let both = [workload("Deployment"), workload("Job")];
+        assert!(!has_maintenance(&both[..1], "data") && !has_maintenance(&both[1..], "data"));
+        assert!(has_maintenance(&both, "data") && !has_maintenance(&both, "other"));
+        let trial = Trial {
+            manifests: &both,
+            started: ["data".to_owned()].into(),
+            ..trial(false)
+        };
+        assert!(judge(&[], &[&claim(0)], &trial).is_some());
+        let ready = owned(pod(Some(1), (true, 2), None));
+        assert_eq!(judge(&[ready], &[&claim(0)], &trial), None);
     }
 
     #[test]

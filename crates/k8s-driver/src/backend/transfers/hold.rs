@@ -1,14 +1,14 @@
 //! Holds the capture of a standby until the data has proven itself.
 
 use krake_driver::BackendError;
-use krake_model::Timestamp;
 use krake_model::command::Action;
 use krake_model::transfer::{Doubt, Evidence, Stage};
+use krake_model::{Timestamp, Viewed as _};
 use serde_json::Value;
 
 use super::round::Round;
 use crate::movers::pods::manifest_of;
-use crate::movers::proof::{READY_SECONDS, Trial, judge, note_proofs};
+use crate::movers::proof::{READY_SECONDS, Trial, has_maintenance, judge, note_proofs};
 use crate::movers::{busy, refused};
 
 impl Round<'_> {
@@ -47,6 +47,12 @@ impl Round<'_> {
             ready_seconds: wanted.fold(READY_SECONDS, u64::max),
             now: Timestamp::from_millis(jiff::Timestamp::now().as_millisecond()),
         };
+        // This process has not watched a claim without an entry.
+        for claim in claims.iter().map(|claim| claim.view().name()) {
+            if !trial.proofs.contains_key(claim) && has_maintenance(trial.manifests, claim) {
+                trial.started.insert(claim.to_owned());
+            }
+        }
         note_proofs(&self.pods, claims, &mut trial);
         self.remembered(|one| Some(std::mem::replace(&mut one.proofs, trial.proofs.clone())));
         let doubt = judge(&self.pods, claims, &trial)?;

@@ -2,8 +2,8 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
 
 use itertools::Itertools as _;
-use krake_model::Viewed as _;
 use krake_model::keys::RUN_ONCE;
+use krake_model::{Timestamp, Viewed as _};
 use krake_tests::apps::{add_manifest, app, ctl, deploy, node, runs_only_at, says};
 use krake_tests::jobs::{Runs, job, pod, template, tied};
 use krake_tests::sealed::{User, holders};
@@ -138,6 +138,30 @@ fn a_move_for_a_score_leaves_out_the_work_that_has_ended() {
             .view()
             .holds("Complete")
     );
+    // A site has applied a change of a label when it has the ConfigMap that came with it.
+    let marker = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "marker"}});
+    let mut gauge = gauge;
+    gauge["metadata"]["labels"] = json!({"team": "other"});
+    for manifest in shop["spec"]["source"]["manifests"].as_array_mut().unwrap() {
+        if manifest.view().name() == "seed" || manifest["kind"] == "Lever" {
+            manifest["metadata"]["labels"]["team"] = "other".into();
+        }
+    }
+    let mut own = marker.clone();
+    own["metadata"]["name"] = "own".into();
+    add_manifest(&mut shop, own);
+    shop["spec"]["placement"]["pin"] = json!({"site": "dresden"});
+    for object in [&gauge, &marker, &shop] {
+        succeeded(&node(net).apply(object));
+    }
+    let second = net.site("dresden");
+    for (name, marker) in [("shop", "own"), ("objects", "marker")] {
+        until(marker, || at(second, "configmaps", marker).is_some());
+        runs_only_at(net, name, "dresden");
+    }
+    for (plural, name) in [("levers", "main"), ("gauges", "main"), ("jobs", "seed")] {
+        assert_eq!(at(second, plural, name), None);
+    }
     let later = runs.all().into_iter().filter(|run| run.site == "dresden");
     let jobs = later.filter(|run| run.has_succeeded).map(|run| run.name);
     assert_eq!(jobs.collect_vec(), ["prepare"]);
@@ -150,11 +174,8 @@ fn a_job_for_each_site_runs_again_in_a_copy_that_was_being_removed() {
     let mut shop = app("shop", "10m", "carbon");
     let mut prepare = job("default", "prepare", 10, SHORT);
     prepare["metadata"]["annotations"][RUN_ONCE] = "false".into();
-    // The finalizer keeps the old copy from going.
-    let settings = json!({"apiVersion": "v1", "kind": "ConfigMap",
-        "metadata": {"name": "settings", "finalizers": ["example.org/slow"]}});
     add_manifest(&mut shop, prepare);
-    add_manifest(&mut shop, settings);
+    add_manifest(&mut shop, brake());
     deploy(net, &shop, "stockholm");
     succeeded(&ctl(net, "move shop --to dresden"));
     until("the old copy has lost its Job", || {
@@ -193,6 +214,93 @@ fn a_failover_makes_up_for_the_run_that_fell_into_it() {
     });
     assert!(old < new && new < created + PERIOD, "{old} {new} {created}");
     assert_eq!((new - old) % PERIOD, 0);
+}
+
+/// A ConfigMap that keeps the old copy of a move from going.
+fn brake() -> Value {
+    json!({"apiVersion": "v1", "kind": "ConfigMap",
+        "metadata": {"name": "brake", "finalizers": ["example.org/slow"]}})
+}
+
+/// Waits until the site deletes that ConfigMap. The result lets it go.
+fn braked(site: &Site) -> impl FnOnce() {
+    let mut brake = wait_for("the old copy is being removed", SOON, || {
+        at(site, "configmaps", "brake").filter(|brake| brake.view().is_deleted())
+    });
+    move || {
+        brake["metadata"]["finalizers"] = json!([]);
+        site.cluster_put("/api/v1/namespaces/krake-default/configmaps/brake", &brake);
+    }
+}
+
+#[test]
+fn each_time_of_a_cron_job_runs_once_after_a_move_has_stopped_it_for_several_periods() {
+    const PERIOD: i64 = 8;
+    let net = &Testnet::small(&["--sites=2", "--no-gateways"]);
+    let mut shop = app("shop", "10m", "carbon");
+    shop["spec"]["migration"]["strategy"] = "recreate".into();
+    add_manifest(&mut shop, brake());
+    for policy in ["Allow", "Forbid"] {
+        let name = policy.to_lowercase();
+        let run = json!({"spec": job("default", &name, 10, SHORT / 2)["spec"]});
+        let cron = json!({"apiVersion": "batch/v1", "kind": "CronJob", "metadata": {"name": name},
+            "spec": {"schedule": format!("@every {PERIOD}s"), "concurrencyPolicy": policy,
+                "successfulJobsHistoryLimit": 100, "jobTemplate": run}});
+        add_manifest(&mut shop, cron);
+    }
+    deploy(net, &shop, "stockholm");
+    says(net, "shop", "\"hasRun\":true");
+    succeeded(&ctl(net, "move shop --to dresden"));
+    let release = braked(net.site("stockholm"));
+    let stopped = node(net).get(&["applications", "shop"]).unwrap();
+    let last = |name: &str| {
+        let until = &stopped["status"]["schedules"][format!("CronJob/{name}")]["until"];
+        serde_json::from_value::<Timestamp>(until.clone())
+            .unwrap()
+            .as_millis()
+            / 1000
+    };
+    until("three times have passed", || {
+        let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() as i64;
+        now > last("allow").max(last("forbid")) + 3 * PERIOD
+    });
+    release();
+    let second = net.site("dresden");
+    for name in ["allow", "forbid"] {
+        let times = wait_for("the schedule has caught up", SOON, || {
+            let cron = at(second, "cronjobs", name)?;
+            let jobs = second.cluster_get(&["jobs", "-A"])?;
+            let due = |job: &Value| {
+                job.view().name().strip_prefix(name)?[1..]
+                    .parse::<i64>()
+                    .ok()
+            };
+            let times = list(&jobs, "items").iter().filter_map(due).sorted();
+            (cron["spec"]["suspend"] != true && times.len() >= 3).then(|| times.collect_vec())
+        });
+        let expected = [1, 2, 3].map(|count| last(name) + count * PERIOD);
+        assert_eq!(times[..3], expected, "{name}");
+    }
+}
+
+#[test]
+fn the_schedule_of_an_operator_exists_in_one_copy_at_a_time() {
+    let net = &Testnet::small(&["--sites=2", "--no-gateways", "--set=defaults.overlap=1s"]);
+    let [first, second] = ["stockholm", "dresden"].map(|name| net.site(name));
+    first.install_kind("CronLever");
+    second.install_kind("CronLever");
+    let mut shop = app("shop", "10m", "carbon");
+    add_manifest(&mut shop, brake());
+    add_manifest(&mut shop, custom::object("CronLever", "default", 1));
+    deploy(net, &shop, "stockholm");
+    succeeded(&ctl(net, "move shop --to dresden"));
+    let release = braked(first);
+    assert_eq!(at(second, "cronlevers", "main"), None);
+    release();
+    runs_only_at(net, "shop", "dresden");
+    until("the new copy has the schedule", || {
+        at(second, "cronlevers", "main").is_some()
+    });
 }
 
 #[test]

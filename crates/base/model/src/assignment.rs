@@ -156,6 +156,9 @@ pub struct CarryOver {
     /// Digests of the work that has ended in earlier copies. New copies leave it out.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub completed: BTreeSet<String>,
+    /// The same without labels and annotations, whose change does not start that work again.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub completed_specs: BTreeSet<String>,
     /// The copies that never became ready, since the last one that did.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub failures: Vec<Failure>,

@@ -40,8 +40,7 @@ pub struct RolloutStep {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Schedule {
-    /// Each run up to this time has started, or was skipped. The next copy makes up for the latest
-    /// one after it.
+    /// Each run up to this time has started, or was skipped.
     pub until: Timestamp,
     /// Whether it has had a run. Otherwise `until` is the time of its creation.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -54,6 +53,10 @@ pub struct Schedule {
     /// Whether a run is under way.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_running: bool,
+    /// Whether Krake keeps it suspended. The next copy then makes up for each time after `until`,
+    /// and otherwise for the latest one.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_stopped: bool,
 }
 
 impl Schedule {
@@ -78,7 +81,7 @@ impl Schedule {
 }
 
 /// Which copy of a move may run the singletons: StatefulSets, Deployments with `Recreate`, and
-/// CronJobs. All other copies park theirs.
+/// CronJobs. All other copies park theirs. No copy creates an operator's schedule meanwhile.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Singletons {
@@ -138,7 +141,7 @@ mod tests {
             "templates": [{"spec": {}}], "steps": [{"template": 0, "pods": 2}, {"template": 0}]}));
         assert_eq!(rollout.steps[1].pods, None);
         let schedule: Schedule = keeps(&json!({"until": time, "hasRun": true, "succeeded": time,
-            "restarts": 1, "isRunning": true}));
+            "restarts": 1, "isRunning": true, "isStopped": true}));
         assert_eq!(schedule.until.as_millis(), 60_000);
         let awaited: AwaitedWork = keeps(&json!({"titles": ["Job/a"], "until": time}));
         assert_eq!(awaited.titles.len(), 1);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use crate::jobs::{JobKind, is_lasting_pod};
+use crate::jobs::{JobKind, is_lasting_pod, operated};
 use crate::machines::is_machine;
 use crate::pods::{all_pods, pods_of};
 use crate::{rollouts, title};
@@ -23,6 +23,8 @@ pub struct Moving {
     pub singletons: BTreeSet<String>,
     /// The titles of its CronJobs.
     pub cron_jobs: BTreeSet<String>,
+    /// The titles of the schedules of unknown operators.
+    pub schedules: BTreeSet<String>,
     /// The titles of the workloads whose pods may keep an earlier template.
     pub holdable: BTreeSet<String>,
     /// The objects that forbid a disruption.
@@ -57,6 +59,7 @@ impl Moving {
         Self {
             singletons: titles(|manifest| is_singleton(manifest) && keeps_running(manifest)),
             cron_jobs: titles(|manifest| JobKind::CronJob.is(manifest)),
+            schedules: titles(operated::is_schedule),
             holdable: titles(rollouts::is_holdable),
             vetoes: manifests.iter().filter_map(veto).collect(),
             is_ordered: manifests.iter().any(is_ordered),

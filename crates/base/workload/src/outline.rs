@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use krake_model::Viewed as _;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::data::Claims;
 use crate::hooks::{Chart, HOOK};
@@ -12,7 +12,7 @@ use crate::jobs::parts::is_part;
 use crate::jobs::{JobOutline, Schedule, has_end, is_lasting_pod, is_not_repeated};
 use crate::jobs::{is_repeated, may_end};
 use crate::moving::Moving;
-use crate::shipped::{is_refused, is_shipped};
+use crate::shipped::{is_refused, is_shipped, origin};
 use crate::{custom, outage};
 use crate::{digest, full_names, history, pods, title};
 
@@ -33,6 +33,8 @@ pub struct Outline {
     pub set_up: BTreeMap<String, String>,
     /// The same for its custom objects of unknown kinds, which never run again after an end.
     pub operated: BTreeMap<String, String>,
+    /// By the digests in these two: the digests of their objects without labels and annotations.
+    pub specs: BTreeMap<String, String>,
     /// Whether it is a part of an array.
     pub is_part: bool,
     /// What else decides about its moves.
@@ -73,6 +75,14 @@ fn runs_of(manifests: &[Value]) -> Vec<RunOutline> {
     .collect()
 }
 
+/// A plain object that is deleted and created again is another one.
+fn spec_digest(manifest: &Value) -> String {
+    let uid = origin(manifest).map(|(uid, _)| uid);
+    let mut bare = manifest.clone();
+    bare["metadata"] = json!([manifest.view().name(), uid]);
+    digest(&bare)
+}
+
 impl Outline {
     /// Reads manifests.
     pub fn of(manifests: &[Value]) -> Self {
@@ -92,15 +102,23 @@ impl Outline {
             .filter(|_| with_pods.all(is_refused));
         let qualified =
             |one: &Value| format!("{}/{}", custom::qualified_kind(one), one.view().name());
-        let once = |is_meant: fn(&Value) -> bool| {
-            let all = manifests.iter().filter(|one| is_meant(one));
-            let all = all.filter(|one| !is_repeated(one) && !is_not_repeated(one));
-            let all = all.filter(|one| is_shipped(one) || !one.view().has(HOOK));
-            all.map(|one| (digest(one), title(one))).collect()
+        let once = manifests.iter().filter(|manifest| {
+            may_end(manifest)
+                && !(is_repeated(manifest) || is_not_repeated(manifest) || is_lasting_pod(manifest))
+                && (is_shipped(manifest) || !manifest.view().has(HOOK))
+        });
+        let once = Vec::from_iter(once.map(|manifest| (digest(manifest), manifest)));
+        let titles = |is_known: bool| {
+            let meant = once.iter().filter(|(_, work)| has_end(work) == is_known);
+            meant.map(|(id, work)| (id.clone(), title(work))).collect()
         };
         Self {
-            set_up: once(|one| has_end(one) && !is_lasting_pod(one)),
-            operated: once(|one| may_end(one) && !has_end(one)),
+            set_up: titles(true),
+            operated: titles(false),
+            specs: (once
+                .iter()
+                .map(|(id, work)| (id.clone(), spec_digest(work))))
+            .collect(),
             is_part: manifests.iter().any(is_part),
             moving: Moving::of(manifests),
             runs: runs_of(if claims.has_data() { manifests } else { &[] }),

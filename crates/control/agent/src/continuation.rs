@@ -8,6 +8,7 @@ use krake_model::assignment::{Assigned, CopyReport, ReportedState};
 use krake_model::controllers::{HeldRollout, Schedule, SingletonStage};
 use krake_model::keys::RUN_ONCE;
 use krake_workload::jobs::JobKind;
+use krake_workload::jobs::operated::is_schedule;
 use krake_workload::moving::allows_overlap;
 use krake_workload::title;
 use krake_workload::variant::source_digest;
@@ -40,8 +41,9 @@ impl Continuation {
                         || singletons.runs.contains(&title(manifest)) && !allows_overlap(manifest)
                 }
                 false => {
-                    stage == SingletonStage::Stopped
-                        && singletons.workloads.contains(&title(manifest))
+                    is_schedule(manifest)
+                        || stage == SingletonStage::Stopped
+                            && singletons.workloads.contains(&title(manifest))
                 }
             };
             manifests.iter().filter(is_parked).map(title).collect()

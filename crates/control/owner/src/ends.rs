@@ -301,4 +301,10 @@ pub(crate) fn pass_on(app: &StoredApp, memory: &Memory, world: &dyn World, next:
     }
     past.unready
         .retain(|one| one.digest.iter().all(|job| past.completed.contains(job)));
+    // Any change of a failed Job is its user's way to try again.
+    let has_failed = |digest| (past.unready.iter()).any(|job| job.digest.as_ref() == Some(digest));
+    let done = past.completed.iter();
+    let done = done.filter(|digest| is_done_once(app, digest, false) && !has_failed(*digest));
+    let specs = done.filter_map(|digest| app.outline.specs.get(digest));
+    past.completed_specs = specs.cloned().collect();
 }

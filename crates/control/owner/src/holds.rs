@@ -79,7 +79,8 @@ fn outage(app: &StoredApp) -> Option<String> {
 fn level(app: &StoredApp) -> Option<String> {
     let (outline, moving) = (&app.outline, &app.outline.moving);
     let ended = outline.set_up.values().filter(|_| !app.needs.has_data);
-    let mut all = moving.holdable.iter().chain(&moving.cron_jobs).chain(ended);
+    let schedules = moving.cron_jobs.iter().chain(&moving.schedules);
+    let mut all = moving.holdable.iter().chain(schedules).chain(ended);
     let title = all.next().filter(|_| !app.is_upgraded)?;
     Some(format!(
         "a new copy would start {title} over; to free it, upgrade every node, then run `krakectl upgrade finish`"

@@ -104,7 +104,11 @@ pub(crate) fn completed(app: &StoredApp, memory: &Memory) -> BTreeSet<String> {
         .into_iter()
         .flat_map(|carry_over| &carry_over.completed);
     let runs_earlier = fallback(app).is_some();
-    let carried = (noted.clone()).filter(|digest| ends::is_done_once(app, digest, runs_earlier));
+    let relabelled = app.outline.specs.iter().filter_map(|(digest, spec)| {
+        (app.carry_over()?.completed_specs.contains(spec)).then_some(digest)
+    });
+    let carried = noted.clone().chain(relabelled);
+    let carried = carried.filter(|digest| ends::is_done_once(app, digest, runs_earlier));
     let all = reports.chain(noted).chain(&app.status.completed_jobs);
     let is_run_once = |job: &&String| {
         let earlier = app.earlier.as_ref();

@@ -5,6 +5,9 @@
 //!
 //! If there are only CronJobs, they stay until the new copy has proven itself, and their runs end
 //! in the old one. So the schedule pauses only for a moment.
+//!
+//! The schedule of an unknown operator cannot be suspended. The new copy gets it when the old copy
+//! is gone.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -37,7 +40,8 @@ pub(crate) fn first(
 ) -> Option<Box<Singletons>> {
     let mut all = app.outlines().map(|outline| &outline.moving);
     let workloads = BTreeSet::from_iter(all.clone().flat_map(|one| one.singletons.clone()));
-    let has_any = !workloads.is_empty() || all.any(|one| !one.cron_jobs.is_empty());
+    let has_any = !workloads.is_empty()
+        || all.any(|moving| !moving.cron_jobs.is_empty() || !moving.schedules.is_empty());
     (has_any && app.is_upgraded).then(|| {
         Box::new(Singletons {
             at: old.node,
@@ -164,6 +168,8 @@ impl Scene<'_> {
         let others = next.copies.iter().filter(is_there);
         let others = others.filter(|copy| copy.target.node != singletons.at);
         // A copy that is being removed reports no runs, and has them until it is gone.
+        let awaits_removal = others.clone().next().is_some()
+            && (self.app.outlines()).any(|outline| !outline.moving.schedules.is_empty());
         let runs = others.flat_map(|copy| {
             let told = self
                 .runs(&copy.target)
@@ -173,6 +179,7 @@ impl Scene<'_> {
         singletons.runs = runs.collect();
         let is_over = (singletons.at, singletons.stage) == (active.node, SingletonStage::Running)
             && singletons.runs.is_empty()
+            && !awaits_removal
             && next.copy(CopyRole::Outgoing).is_none();
         next.singletons = (!is_over).then_some(singletons);
     }

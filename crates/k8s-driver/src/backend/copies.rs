@@ -317,6 +317,7 @@ impl Inner {
     pub(super) fn forget_orders(&self, uid: AppUid) {
         self.withheld.lock().remove(&uid);
         self.parking.lock().remove(&uid);
+        self.jobs.behind.lock().retain(|(app, _), _| *app != uid);
         self.rollouts.lock().remove(&uid);
     }
 }

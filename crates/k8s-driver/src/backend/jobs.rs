@@ -4,6 +4,7 @@
 pub(super) mod continuing;
 mod cron;
 pub(super) mod ended;
+mod missed;
 mod operated;
 pub(super) mod schedules;
 pub(super) mod waiting;
@@ -13,7 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use krake_driver::KeepsJob;
-use krake_model::AppUid;
+use krake_model::{AppUid, Timestamp};
 use krake_workload::jobs::JobKind;
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -29,6 +30,8 @@ pub(super) type Marks = [(&'static str, String); 2];
 pub(super) struct Jobs {
     /// The runs of each application's CronJobs, by the UID of the CronJob.
     runs: Mutex<BTreeMap<AppUid, BTreeMap<String, cron::Runs>>>,
+    /// The CronJobs that make up for missed runs, and until when each waits for the present one.
+    pub(super) behind: Mutex<BTreeMap<(AppUid, ObjectRef), Timestamp>>,
     /// The work of the custom objects of unknown kinds, by their titles.
     operated: Mutex<BTreeMap<(AppUid, String), operated::Operated>>,
     /// The ended Jobs, by their namespace in the cluster and their label.

@@ -66,6 +66,9 @@ impl Inner {
         }
         self.create_with_schedule(workload, (&api, &object), &manifest)
             .await?;
+        if self.is_behind(workload.uid, &object) {
+            super::jobs::waiting::pause(&mut manifest);
+        }
         let continuation = Continuation::begin(workload, (&api, &object), &mut manifest).await?;
         let params = PatchParams::apply(MANAGER).force();
         let patch = Patch::Apply(&manifest);

@@ -534,7 +534,10 @@ impl Inner {
             homeless,
             unready,
             drifted: known.drifted,
-            continues: continues || known.rewirings > 0 || self.has_new_answer(ledger),
+            continues: continues
+                || known.rewirings > 0
+                || self.has_new_answer(ledger)
+                || self.may_catch_up(ledger.uid, &ledger.namespace),
             jobs: self.jobs.timed(&self.cache, ledger),
             widths: self.jobs.widths(&self.cache, known),
             runs: self.jobs.open_runs(ledger.uid),

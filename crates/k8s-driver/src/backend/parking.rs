@@ -1,7 +1,8 @@
 //! Keeps the singletons of a copy from running while another copy may run them.
 //!
 //! A parked object is not applied. If it exists, it is stopped with a patch, as at the end of a
-//! lease. That also works while the cluster refuses the newest version, or a hook holds it back.
+//! lease. That also works while the cluster refuses the newest version, or a hook holds it back. The
+//! object of an unknown operator cannot be stopped, and goes with its copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -74,7 +75,8 @@ impl Inner {
             }
         }
         if let Some((_, place)) = &ledger {
-            leases::halt(&self.cluster, (uid, place), &parked, false).await?;
+            let known = Vec::from_iter(parked.iter().filter(|it| !it.is_unknown()).cloned());
+            leases::halt(&self.cluster, (uid, place), &known, false).await?;
             self.continue_schedules(workload, place).await?;
             // The lease of an exclusive copy may have stopped them, too.
             if workload.exclusive.is_none() {
@@ -87,7 +89,7 @@ impl Inner {
         for object in parked {
             let state = before.remove(&object).unwrap_or(Parked {
                 since: Instant::now(),
-                is_quiet: false,
+                is_quiet: object.is_unknown(),
                 runs: None,
             });
             all.entry(uid).or_default().insert(object, state);
@@ -104,6 +106,7 @@ impl Inner {
             let is_singleton =
                 moving.singletons.contains(&title) || moving.cron_jobs.contains(&title);
             parking.iter().any(|parking| parking.contains_key(object))
+                || self.is_behind(workload.uid, object)
                 || is_singleton
                     && match self.cache.get(workload.uid, object, place) {
                         Some(live) => live.view().has(STOPPED),
@@ -120,23 +123,44 @@ impl Inner {
         place: &str,
         objects: &[ObjectRef],
     ) -> Result<(), BackendError> {
-        let due = objects
-            .iter()
-            .filter(|one| !workload.parked.contains(&one.title()));
-        let adjust = |object: &ObjectRef, patch: &mut Value| {
+        let manifest_of = |object: &ObjectRef| {
             let mut manifests = workload.components.iter();
-            let Some(manifest) = manifests.find(|one| ObjectRef::of(one).as_ref() == Some(object))
-            else {
-                return;
-            };
-            if !object.has_kind(JobKind::CronJob) {
-                rollouts::resume_in_steps(workload, manifest, patch);
-            } else if manifest["spec"]["suspend"] == true || order_of(workload, object).is_paused {
-                patch["spec"]["suspend"] = true.into();
-            }
+            manifests.find(|manifest| ObjectRef::of(manifest).as_ref() == Some(object))
         };
-        let due = Vec::from_iter(due.cloned());
-        leases::restart(&self.cluster, (workload.uid, place), &due, &adjust).await
+        let is_suspended = |object: &ObjectRef| {
+            object.has_kind(JobKind::CronJob)
+                && manifest_of(object).is_none_or(|cron| cron["spec"]["suspend"] == true)
+        };
+        let (uid, mut due, mut behind) = (workload.uid, Vec::new(), Vec::new());
+        for object in objects {
+            if workload.parked.contains(&object.title())
+                || order_of(workload, object).is_paused && !is_suspended(object)
+            {
+                continue;
+            }
+            if object.has_kind(JobKind::CronJob)
+                && !is_suspended(object)
+                && let Some((api, cron)) = leases::find(&self.cluster, uid, place, object).await?
+                && cron.view().has(STOPPED)
+            {
+                self.make_up(uid, (&api, object), &cron).await?;
+                if self.is_behind(uid, object) {
+                    behind.push(object);
+                    continue;
+                }
+            }
+            due.push(object.clone());
+        }
+        (self.jobs.behind.lock())
+            .retain(|(app, object), _| *app != uid || behind.contains(&object));
+        let adjust = |object: &ObjectRef, patch: &mut Value| match manifest_of(object) {
+            Some(_) if is_suspended(object) => patch["spec"]["suspend"] = true.into(),
+            Some(manifest) if !object.has_kind(JobKind::CronJob) => {
+                rollouts::resume_in_steps(workload, manifest, patch);
+            }
+            _ => {}
+        };
+        leases::restart(&self.cluster, (uid, place), &due, &adjust).await
     }
 
     /// Finds out which parked objects of an application have come to rest.
@@ -193,15 +217,17 @@ impl Inner {
         Ok(live.view().is_observed() && is_empty)
     }
 
-    /// The health of an object, if it is parked. A CronJob keeps no copy from being ready.
+    /// The health of an object, if it is parked. A schedule keeps no copy from being ready.
     pub(super) fn parked_health(&self, uid: AppUid, object: &ObjectRef) -> Option<Health> {
         self.parking.lock().get(&uid)?.get(object)?;
-        Some(match object.has_kind(JobKind::CronJob) {
-            true => Health::done(),
-            false => {
-                Health::waiting("its pods stop at the old site before they start at the new one")
-            }
-        })
+        Some(
+            match object.has_kind(JobKind::CronJob) || object.is_unknown() {
+                true => Health::done(),
+                false => Health::waiting(
+                    "its pods stop at the old site before they start at the new one",
+                ),
+            },
+        )
     }
 
     /// The titles of the parked objects that have come to rest.

@@ -30,8 +30,10 @@ const OPEN: [&str; 7] = [
     "submitted",
     "suspended",
 ];
-/// The fields of a spec with which an operator starts work again and again.
-const REPEATS: [&str; 5] = ["cron", "interval", "schedule", "schedules", "triggers"];
+/// The fields of a spec that name the times of runs.
+const SCHEDULES: [&str; 3] = ["cron", "schedule", "schedules"];
+/// The other fields with which an operator starts work again and again.
+const REPEATS: [&str; 2] = ["interval", "triggers"];
 
 /// Whether only its operator knows if objects of a kind end. A virtual machine has a pod that does
 /// not restart for as long as it runs.
@@ -100,14 +102,23 @@ fn says(live: &Value, words: &[&str]) -> bool {
         .any(|said| words.iter().any(|word| said.eq_ignore_ascii_case(word)))
 }
 
+/// Whether an object is itself the schedule of an unknown operator, such as a CronWorkflow.
+pub fn is_schedule(manifest: &Value) -> bool {
+    let api_version = manifest["apiVersion"].as_str().unwrap_or_default();
+    let has = |key: &&str| !manifest["spec"][key].is_null();
+    is_unknown(api_version, manifest.view().kind().1)
+        && (is_named_schedule(manifest) || SCHEDULES.iter().any(has))
+}
+
+fn is_named_schedule(object: &Value) -> bool {
+    let kind = object.view().kind().1;
+    kind.contains("Cron") || kind.contains("Schedule")
+}
+
 fn has_schedule(live: &Value) -> bool {
-    let has = |fields: &Value| REPEATS.iter().any(|key| !fields[key].is_null());
+    let has = |fields: &Value| (SCHEDULES.iter().chain(&REPEATS)).any(|key| !fields[key].is_null());
     let mut parts = live["spec"].as_object().into_iter().flatten();
-    let kind = live.view().kind().1;
-    kind.contains("Cron")
-        || kind.contains("Schedule")
-        || has(&live["spec"])
-        || parts.any(|(_, part)| has(part))
+    is_named_schedule(live) || has(&live["spec"]) || parts.any(|(_, part)| has(part))
 }
 
 #[cfg(test)]
@@ -169,5 +180,21 @@ mod tests {
         assert!(!is_unknown("jobset.x-k8s.io/v1", "JobSet"));
         assert!(is_unknown("trainer.kubeflow.org/v1alpha1", "TrainJob"));
         assert!(is_unknown("batch.volcano.sh/v1alpha1", "Job"));
+    }
+
+    #[test]
+    fn a_database_with_a_scheduled_backup_is_not_itself_a_schedule() {
+        for (kind, spec, expected) in [
+            ("CronWorkflow", json!({}), true),
+            ("Backup", json!({"schedule": "@daily"}), true),
+            ("Database", json!({"backup": {"schedule": "@daily"}}), false),
+            ("ScaledObject", json!({"triggers": []}), false),
+        ] {
+            let manifest = json!({"apiVersion": "example.org/v1", "kind": kind, "spec": spec});
+            assert_eq!(is_schedule(&manifest), expected, "{kind}");
+        }
+        assert!(!is_schedule(
+            &json!({"apiVersion": "batch/v1", "kind": "CronJob"})
+        ));
     }
 }

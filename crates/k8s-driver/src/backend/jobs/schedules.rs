@@ -18,7 +18,7 @@ use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::of_kind;
-use super::waiting::as_starter;
+use super::waiting::{as_starter, pause};
 use crate::backend::{Inner, MANAGER};
 use crate::cluster::{call, write};
 use crate::leases::{self, is_waiting};
@@ -87,6 +87,7 @@ fn schedule_of(cron: &Value, runs: &[Run]) -> Schedule {
     Schedule {
         succeeded: time(cron, "lastSuccessfulTime"),
         is_running: runs.iter().any(|run| run.is_running),
+        is_stopped: cron.view().has(STOPPED),
         ..schedule
     }
 }
@@ -101,6 +102,7 @@ fn lacking(cron: &Value, recorded: &Schedule) -> Option<Schedule> {
         until: later.unwrap_or(recorded.until),
         succeeded: recorded.succeeded.max(own.succeeded),
         is_running: false,
+        is_stopped: false,
         ..*recorded
     })
 }
@@ -146,14 +148,20 @@ impl Inner {
         let mut live = json!(call(&what, api.get_opt(&object.name)).await?);
         if live.is_null() {
             let mut first = manifest.clone();
-            if first["spec"].is_object() && first["spec"]["suspend"] != true {
-                first["spec"]["suspend"] = true.into();
-                first["metadata"]["annotations"][STOPPED] = "running".into();
-            }
+            pause(&mut first);
             let (params, patch) = (PatchParams::apply(MANAGER).force(), Patch::Apply(&first));
             live = json!(write(&what, api.patch(&object.name, &params, &patch)).await?);
         }
-        catch_up((api, object), &live, recorded).await
+        catch_up((api, object), &live, recorded).await?;
+        // The record is outdated if this copy has had the CronJob, and another client deleted it.
+        let has_had = (self.known.lock().get(&workload.uid))
+            .is_some_and(|known| known.applied.contains_key(object));
+        let will_resume = live.view().has(STOPPED) && manifest["spec"]["suspend"] != true;
+        if recorded.is_stopped && will_resume && !has_had {
+            let live = json!(call(&what, api.get(&object.name)).await?);
+            self.make_up(workload.uid, (api, object), &live).await?;
+        }
+        Ok(())
     }
 
     /// Tells the CronJobs that exist here of the runs in other copies.

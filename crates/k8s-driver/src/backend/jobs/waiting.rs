@@ -11,7 +11,7 @@ use std::time::Duration;
 use krake_driver::Width;
 use krake_driver::{BackendError, JobOrder, TimedJob, Workload};
 use krake_model::jobs::{JobState, JobStatus};
-use krake_model::keys::{PREPARING, STARTED, WAITING};
+use krake_model::keys::{PREPARING, STARTED, STOPPED, WAITING};
 use krake_model::{AppUid, Timestamp, Viewed as _};
 use krake_workload::jobs::{JobKind, JobSettings, JobView, Suspension, is_passive};
 use kube::api::{Api, DynamicObject, Patch, PatchParams};
@@ -136,6 +136,19 @@ pub(super) fn suspend(job: &mut Value) {
     }
 }
 
+/// Suspends a CronJob for a move, unless its user has suspended it.
+pub(in crate::backend) fn pause(cron: &mut Value) {
+    // The cluster reports the error of a manifest that has another form.
+    let notes = &cron["metadata"]["annotations"];
+    if cron["spec"].is_object()
+        && cron["spec"]["suspend"] != true
+        && (notes.is_object() || notes.is_null())
+    {
+        cron["spec"]["suspend"] = true.into();
+        cron["metadata"]["annotations"][STOPPED] = "running".into();
+    }
+}
+
 /// The order for an object. Most objects have none.
 pub(crate) fn order_of(workload: &Workload, object: &ObjectRef) -> JobOrder {
     let kind = JobKind::named(&object.api_version, &object.kind);
@@ -153,8 +166,8 @@ pub(crate) async fn obey(
     let job = JobView::of(manifest);
     let (count, is_suspendable) = job.map_or((0, false), |job| (job.width(), job.is_suspendable()));
     let width = order.width.filter(|width| *width < count);
-    if order.is_paused && manifest["spec"].is_object() {
-        manifest["spec"]["suspend"] = true.into();
+    if order.is_paused {
+        pause(manifest);
     }
     if !is_suspendable || order.hold.is_none() && width.is_none() {
         return Ok(());

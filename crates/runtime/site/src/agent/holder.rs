@@ -27,7 +27,7 @@ use krake_seal::signed::Signed;
 use krake_seal::values::has_secrets;
 use krake_seal::whole::of_application;
 use krake_spec::home::Home;
-use krake_workload::jobs::has_end;
+use krake_workload::jobs::may_end;
 use krake_workload::machines::is_machine;
 use krake_workload::reserved::OF_SEALS;
 use krake_workload::scalers::scalers_of;
@@ -124,7 +124,7 @@ impl Holder {
     fn restrict_assignment(&self, application: &Application, assign: &mut Assigned) {
         let (own, site) = (self.context.federation.own, &self.context.federation.site);
         let all = candidates(application);
-        let jobs = all.iter().filter(|one| has_end(one));
+        let jobs = all.iter().filter(|manifest| may_end(manifest));
         let jobs = Vec::from_iter(jobs.map(source_digest));
         assign.carry_over.completed.retain(|one| jobs.contains(one));
         assign.replicas.retain(|name, count| {

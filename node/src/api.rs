@@ -254,7 +254,7 @@ fn guarded_routes(way: Way) -> Routes {
         (TRAFFIC, get(traffic::show)),
         (savings::PATH, get(savings::report)),
         (savings::OF_SITE, get(savings::site)),
-        ("/v1/upgrade/finish", post(status::finish_upgrade)),
+        (status::FINISH, post(status::finish_upgrade)),
         (
             seals::PATH,
             get(seals::show).post(seals::create).patch(seals::change),
@@ -291,7 +291,6 @@ fn guarded_routes(way: Way) -> Routes {
     ];
     if way == Way::Socket {
         routes.extend([
-            (transfers::HANDOVER, get(transfers::handovers)),
             (admin_token::PATH, post(admin_token::replace)),
             (
                 adoptions::PATH,
@@ -317,6 +316,10 @@ fn router(shared: &ApiState, work: &Handle, way: Way) -> Router {
     let guarded = with(guarded_routes(way))
         .method_not_allowed_fallback(not_allowed)
         .fallback(kinds)
+        .layer(middleware::from_fn_with_state(
+            Arc::clone(shared),
+            status::refuse_while_paused,
+        ))
         .layer(middleware::from_fn(guard::accompany))
         .layer(middleware::from_fn_with_state(
             shared.turns.clone(),

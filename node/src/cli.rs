@@ -13,7 +13,7 @@ use krake_config::sources::{SYSTEM_FILE, file_of, keys};
 use krake_config::{Config, ConfigError, LogFormat};
 use krake_metric_sources::config::SOURCE_KEYS;
 use krake_node_federation::datadir::DataDir;
-use krake_node_federation::membership::joining::{self, token_of};
+use krake_node_federation::membership::joining::token_of;
 use krake_node_site::adoption::Verb;
 use krake_setup::setup;
 use tracing_subscriber::field::MakeExt as _;
@@ -352,7 +352,7 @@ async fn init(config: &Config, once: bool) -> anyhow::Result<()> {
         say(format_args!("this site left its federation at {at}"));
         return Ok(());
     }
-    let founded = joining::init(config).await?;
+    let founded = crate::commands::found(config).await?;
     say(format_args!("federation {} created", founded.federation));
     say(format_args!(
         "admin token: {}",
@@ -367,7 +367,7 @@ async fn join(config: &Config, token: &str, once: bool) -> anyhow::Result<()> {
     if once && is_member(config)? {
         return Ok(());
     }
-    let name = joining::join(config, token_of(token)?.trim()).await?;
+    let name = crate::commands::join(config, token_of(token)?.trim()).await?;
     say(format_args!(
         "joined federation {name} as site {}",
         config.site.name

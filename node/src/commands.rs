@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use krake_config::Config;
+use krake_node_federation::membership::joining::{self, Founded, Founding, Newcomer};
 use reqwest::{ClientBuilder, RequestBuilder};
 use serde_json::Value;
 
@@ -76,7 +77,37 @@ pub fn token_in(file: &Path) -> anyhow::Result<String> {
     Ok(token.to_owned())
 }
 
-/// The reason in the body of a refusal. Older nodes answer with a `Status` of Kubernetes.
+fn newcomer(config: &Config) -> Newcomer {
+    Newcomer {
+        data_dir: config.node.data_dir.clone(),
+        site: config.site_record(),
+        addresses: config.advertised(),
+    }
+}
+
+/// Founds a federation with this site.
+///
+/// # Errors
+/// When the configuration names unknown metrics, or the data directory cannot be used.
+pub async fn found(config: &Config) -> anyhow::Result<Founded> {
+    config.check_metrics(&krake_model::metric::default_definitions())?;
+    let founding = Founding {
+        name: config.federation.name.clone(),
+        shards: config.federation.shards,
+        limit_operators: config.federation.limit_operators,
+    };
+    joining::init(&newcomer(config), founding).await
+}
+
+/// Joins the federation of a token, and returns its name.
+///
+/// # Errors
+/// See [`joining::join`].
+pub async fn join(config: &Config, token: &str) -> anyhow::Result<String> {
+    joining::join(&newcomer(config), token).await
+}
+
+/// The reason in the body of a refusal: a problem, or a `Status` of Kubernetes.
 fn reason(body: &Value) -> &str {
     let detail = body["detail"].as_str().or_else(|| body["message"].as_str());
     detail.unwrap_or("no reason is given")

@@ -5,7 +5,6 @@ use std::sync::{Arc, OnceLock};
 use async_trait::async_trait;
 use krake_consensus::Host;
 use krake_gossip::Handler;
-use krake_model::legacy;
 use krake_model::{GroupId, NodeId};
 use krake_node_catalog::level;
 use krake_node_catalog::records::{self, CopyReport};
@@ -56,8 +55,22 @@ impl Services {
 
     async fn reply(&self, from: NodeId, request: Request) -> Reply {
         let catalog = &self.federation.catalog;
+        let is_about_members = matches!(
+            request,
+            Request::MembersOf
+                | Request::Replace(_)
+                | Request::GivesVotes(_)
+                | Request::NewestLevel
+                | Request::Relayed
+        );
+        let pause = self.federation.pause.lock().clone();
+        if let Some(message) = pause.filter(|_| !is_about_members) {
+            return Reply::Error { message };
+        }
         match request {
-            Request::Members => Reply::Members(catalog.members()),
+            Request::Unused2 | Request::Unused3 => Reply::Error {
+                message: "this node does not know the request".to_owned(),
+            },
             Request::MembersOf => {
                 let has_meta = catalog.check_here(&[GroupId::META]).is_ok();
                 Reply::MembersOf {
@@ -65,8 +78,7 @@ impl Services {
                     members: catalog.members(),
                 }
             }
-            Request::Readmit => replacement::reply(catalog, from, None).await,
-            Request::Replace(lost) => replacement::reply(catalog, from, Some(lost)).await,
+            Request::Replace(lost) => replacement::reply(catalog, from, lost).await,
             Request::GivesVotes(node) => {
                 let giving_votes = self.federation.giving_votes.lock();
                 Reply::Noted(vec![giving_votes.contains(&node)])
@@ -161,18 +173,7 @@ impl Services {
 /// Reads the report about a copy. A node may only report about copies at its own site.
 fn report_of(from: NodeId, bytes: &[u8]) -> Option<CopyReport> {
     let report = records::read::<CopyReport>("a copy's report", bytes);
-    let mut report = report.ok().filter(|report| report.node == from)?;
-    // Sites up to 0.6.0 report this epoch while they remove a copy without an assignment.
-    if report.epoch == krake_agent::orders::LAST {
-        report.epoch = krake_model::Epoch::default();
-    }
-    if report.cause.is_none() {
-        report.cause = report.message.as_deref().and_then(legacy::read);
-    }
-    if report.warnings.is_empty() {
-        report.warnings = Vec::from_iter(report.message.as_deref().and_then(legacy::read));
-    }
-    Some(report)
+    report.ok().filter(|report| report.node == from)
 }
 
 /// Receives what the network delivers.
@@ -249,7 +250,6 @@ impl Handler for NodeHandler {
 #[cfg(test)]
 mod tests {
     use krake_fixtures::node;
-    use krake_model::cause::Cause;
     use krake_model::{AppKey, AppUid, Epoch};
     use krake_node_catalog::records::ReportedState;
 
@@ -272,26 +272,5 @@ mod tests {
         assert_eq!(report_of(node(1), &bytes), Some(report));
         assert_eq!(report_of(node(2), &bytes), None);
         assert_eq!(report_of(node(1), b"{}"), None);
-    }
-
-    #[test]
-    fn only_the_report_of_an_older_site_gets_its_cause_from_the_text() {
-        let (node, uid) = (node(1), AppUid::new(uuid::Uuid::nil()));
-        let cause_of = |cause| {
-            let report = CopyReport {
-                message: Some("Deployment/web: container `web`: ErrImagePull".to_owned()),
-                cause,
-                ..CopyReport::new(
-                    uid,
-                    AppKey::new("default", "shop"),
-                    (node, "default"),
-                    Epoch::default(),
-                    ReportedState::Progressing,
-                )
-            };
-            report_of(node, &records::write(&report)).unwrap().cause
-        };
-        assert_eq!(cause_of(None), Some(Cause::Image));
-        assert_eq!(cause_of(Some(Cause::Other)), Some(Cause::Other));
     }
 }

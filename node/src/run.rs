@@ -14,6 +14,7 @@ use krake_kube_api::types::MINOR;
 use krake_kube_api::{FieldValidation, Registry, Service, Waiting};
 use krake_model::{AppKey, FederationId};
 use krake_node_catalog::catalog::Catalog;
+use krake_node_catalog::records::CopyReport;
 use krake_node_catalog::records::Departure;
 use krake_node_catalog::sealed::{self, Seals};
 use krake_node_catalog::{clock, level, restart};
@@ -73,7 +74,7 @@ const ANSWER_TIME: Duration = Duration::from_secs(1);
 
 /// How long both copies of a move run, unless the configuration or the application says otherwise.
 const OVERLAP: Duration = Duration::from_secs(30);
-/// The same in the testnet, whose configuration has no such key because older nodes refuse it.
+/// The same in the testnet.
 const OVERLAP_IN_TESTNET: Duration = Duration::from_secs(5);
 
 /// The defaults for applications, from the configuration.
@@ -126,17 +127,23 @@ fn labels(config: &Config) -> sealed::Labels {
     config.backends.iter().map(of_backend).collect()
 }
 
-fn peer_addresses(config: &Config) -> anyhow::Result<Vec<SocketAddr>> {
-    config
-        .peers
-        .listen
-        .iter()
-        .map(|address| {
-            address
-                .parse()
-                .with_context(|| format!("peers.listen: `{address}` is not IP:PORT"))
-        })
-        .collect()
+fn network_config(
+    config: &Config,
+    secret_key: [u8; 32],
+    federation: FederationId,
+) -> anyhow::Result<NetworkConfig> {
+    let listen = config.peers.listen.iter().map(|address| {
+        (address.parse::<SocketAddr>())
+            .with_context(|| format!("peers.listen: `{address}` is not IP:PORT"))
+    });
+    Ok(NetworkConfig {
+        secret_key,
+        federation,
+        listen: listen.collect::<Result<_, _>>()?,
+        // A bound on memory and open files. It is enough for 250 members with four connections
+        // each, the most that one member may have.
+        connections_max: 1000,
+    })
 }
 
 /// The runtime for connections of members and of the API. It has one thread, which wakes no other
@@ -177,14 +184,7 @@ pub async fn run(config: Config, read: reload::Read, io: &Handle) -> anyhow::Res
     }
     let handler = Arc::<NodeHandler>::default();
     let network = io.spawn(Network::start(
-        NetworkConfig {
-            secret_key: *identity.seed(),
-            federation: genesis.federation_id()?,
-            listen: peer_addresses(&config)?,
-            // A bound on memory and open files. It is enough for 250 members with four connections
-            // each, the most that one member may have.
-            connections_max: 1000,
-        },
+        network_config(&config, *identity.seed(), genesis.federation_id()?)?,
         Arc::clone(&handler) as Arc<dyn krake_gossip::Handler>,
     ));
     let network = network.await??;
@@ -227,6 +227,7 @@ pub async fn run(config: Config, read: reload::Read, io: &Handle) -> anyhow::Res
         sites: Arc::default(),
         judged: Arc::default(),
         giving_votes: Arc::default(),
+        pause: Arc::default(),
         traffic: Arc::default(),
         seals,
     };
@@ -379,15 +380,19 @@ fn without_shells(config: &Config) -> BTreeSet<String> {
     closed.map(|backend| backend.name.clone()).collect()
 }
 
-/// Starts the loops of all parts but the agent and the owner.
-fn start_upkeep(parts: &ApiParts, config: &Config, data: &Arc<DataDir>) {
+/// Starts the loops that act on applications. They need at least the level of the last release.
+fn start_work(
+    parts: &ApiParts,
+    config: &Config,
+    data: &Arc<DataDir>,
+    reports: mpsc::Receiver<CopyReport>,
+) {
     let (federation, catalog) = (&parts.federation, &parts.federation.catalog);
     let tasks = &catalog.tasks;
-    tasks.spawn("departure", departure::let_go(federation.clone()));
+    parts.agent.start();
+    parts.owner.start(reflect::start(catalog.clone(), reports));
     tasks.spawn("namespaces", namespaces::keep(catalog.clone()));
     tasks.spawn("health_log", health_log::keep(federation.clone()));
-    tasks.spawn("issuers", parts.access.clone().keep_keys());
-    tasks.spawn("audit", parts.trail.clone().keep());
     tasks.spawn("dependents", parts.dependents.clone().forget());
     tasks.spawn("adoptions", parts.adoptions.clone().keep());
     sealed::start(&federation.seals, catalog);
@@ -395,6 +400,30 @@ fn start_upkeep(parts: &ApiParts, config: &Config, data: &Arc<DataDir>) {
     composer::start(federation, &parts.store, defaults(config));
     traffic::start(federation, &parts.owner);
     savings::start(federation, &parts.agent, defaults(config), config, data);
+}
+
+/// Starts the remaining loops. Below the floor, most of them wait until the level has risen.
+fn start_upkeep(
+    parts: ApiParts,
+    config: &Config,
+    data: &Arc<DataDir>,
+    reports: mpsc::Receiver<CopyReport>,
+) {
+    let federation = parts.federation.clone();
+    let tasks = &federation.catalog.tasks;
+    tasks.spawn("departure", departure::let_go(federation.clone()));
+    tasks.spawn("issuers", parts.access.clone().keep_keys());
+    tasks.spawn("audit", parts.trail.clone().keep());
+    if federation.pause.lock().is_some() {
+        let (config, data) = (config.clone(), Arc::clone(data));
+        tasks.spawn_once("floor", async move {
+            upgrade::reach_floor(&parts.federation).await;
+            start_work(&parts, &config, &data, reports);
+            parts.federation.pause.lock().take();
+        });
+    } else {
+        start_work(&parts, config, data, reports);
+    }
 }
 
 #[allow(clippy::too_many_arguments, reason = "the parts of a node, once")]
@@ -410,6 +439,9 @@ async fn compose(
     handler: &Arc<NodeHandler>,
     io: &Handle,
 ) -> anyhow::Result<Node> {
+    // The directory knows the level also while the replica is empty.
+    let is_below_floor = data.level()?.max(level::of(&federation.catalog)) < level::FLOOR;
+    *federation.pause.lock() = is_below_floor.then(upgrade::first_pause);
     let ledger = Ledger::open(&data.path().join("site.redb"))?;
     let (owner_sender, owner_reports) = mpsc::channel(4096);
     let id = federation.genesis.federation_id()?.to_string();
@@ -482,9 +514,7 @@ async fn compose(
     let publishing = own_record::publish(federation.clone(), own, agent.clone(), published, level);
     tasks.spawn("own_record", publishing);
     let steering = Arc::clone(&reporter).steer(config.watts.clone(), Arc::clone(data));
-    agent.start();
-    owner.start(reflect::start(federation.catalog.clone(), owner_reports));
-    start_upkeep(&parts, config, data);
+    start_upkeep(parts, config, data, owner_reports);
     // Before the first report, which waits for their answers.
     let sources = Arc::new(Sources::start(Arc::clone(&reporter), config));
     tasks.spawn("power", steering);

@@ -36,20 +36,6 @@ impl Programs {
         }
     }
 
-    /// Whether `krake-node` has the command `gateway`, which older versions lack.
-    pub(crate) fn has_gateway(&self) -> bool {
-        let mut help = std::process::Command::new(&self.node);
-        let output = help.args(["gateway", "--help"]).output();
-        output.is_ok_and(|output| output.status.success())
-    }
-
-    /// Whether `krake-node` knows a key of the configuration. Older versions refuse newer keys.
-    pub(crate) fn knows(&self, key: &str) -> bool {
-        let mut keys = std::process::Command::new(&self.node);
-        let output = keys.args(["config", "keys"]).output();
-        output.is_ok_and(|output| String::from_utf8_lossy(&output.stdout).contains(key))
-    }
-
     fn missing(&self) -> Vec<&'static str> {
         [
             (NODE, &self.node),

@@ -60,8 +60,8 @@ const WAITS: [(&str, &str); 4] = [
 ];
 /// The metrics in watts with which each site steers its power.
 pub(crate) const POWER: [&str; 2] = ["power_limit", "power_wanted"];
-/// The settings that released nodes would refuse.
-const NEWER: [(&str, &str); 3] = [
+/// The settings of each node, unless its user gives others.
+const SETTINGS: [(&str, &str); 3] = [
     ("limits.reserve_after", "10s"),
     ("power.limit", POWER[0]),
     ("power.wanted", POWER[1]),
@@ -257,8 +257,7 @@ impl Starter {
 
     /// The certificate that the testnet gives to its public gateways, if there is one.
     pub fn zone_certificate(&self, state: &State) -> Option<ZoneCertificate> {
-        let files = ZoneCertificate::of(&self.directory, state)?;
-        self.programs.knows(certificates::KEY).then_some(files)
+        ZoneCertificate::of(&self.directory, state)
     }
 
     /// Writes the configuration files of a site's processes.
@@ -269,16 +268,9 @@ impl Starter {
         let name = &site.profile.name;
         self.directory.create(Some(name))?;
         self.directory.create_socket_directory(name)?;
-        // The program may have been replaced by an older one.
         let mut state = state.clone();
-        state.real_names = state.real_names && self.programs.knows("real_names");
-        if self.programs.knows(NEWER[1].0) {
-            for (key, value) in NEWER {
-                state
-                    .settings
-                    .entry(key.to_owned())
-                    .or_insert_with(|| value.to_owned());
-            }
+        for (key, value) in SETTINGS {
+            (state.settings.entry(key.to_owned())).or_insert_with(|| value.to_owned());
         }
         if site.gateway.is_some_and(|gateway| !gateway.dials_out)
             && let Some(files) = self.zone_certificate(&state)

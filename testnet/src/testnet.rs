@@ -159,8 +159,8 @@ impl Testnet {
         let state = directory.claim(|before| {
             let is_new = before.is_none();
             let mut state = prepare(&directory, before, &options)?;
-            state.real_names |= is_new && programs.knows("real_names");
-            assign_gateways(&directory, &mut state, &options, || programs.has_gateway())?;
+            state.real_names |= is_new;
+            assign_gateways(&directory, &mut state, &options)?;
             if let Some((table, length)) = &options.day {
                 let sites: Vec<&Profile> = state.sites.iter().map(|site| &site.profile).collect();
                 let has_job =

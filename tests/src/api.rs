@@ -31,7 +31,7 @@ fn resource(plural: &str) -> (&'static str, Scope) {
             ("/api/v1", Scope::Namespaced)
         }
         "customresourcedefinitions" => ("/apis/apiextensions.k8s.io/v1", Scope::Cluster),
-        "gauges" | "levers" => ("/apis/example.org/v1", Scope::Namespaced),
+        "gauges" | "cronlevers" | "levers" => ("/apis/example.org/v1", Scope::Namespaced),
         "namespaces" | "persistentvolumes" => ("/api/v1", Scope::Cluster),
         "secrets" => ("/api/v1", Scope::Namespaced),
         "daemonsets" | "deployments" | "replicasets" | "statefulsets" => {

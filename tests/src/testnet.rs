@@ -228,12 +228,17 @@ impl Testnet {
         Self::open(file, true)
     }
 
-    fn open(file: &Path, sets_clock: bool) -> Self {
-        let scratch = tempfile::tempdir().expect("a directory for the testnet");
+    /// Unpacks a stored testnet into `directory/net`.
+    pub fn unpack(file: &Path, directory: &Path) {
         let (packed, mut archive) = (std::fs::read(file).expect("the file"), Vec::new());
         lzma_rs::xz_decompress(&mut &packed[..], &mut archive).expect("the file is compressed");
-        let unpacked = tar::Archive::new(&archive[..]).unpack(scratch.path());
+        let unpacked = tar::Archive::new(&archive[..]).unpack(directory);
         unpacked.expect("the file is an archive");
+    }
+
+    fn open(file: &Path, sets_clock: bool) -> Self {
+        let scratch = tempfile::tempdir().expect("a directory for the testnet");
+        Self::unpack(file, scratch.path());
         let directory = scratch.path().join("net");
         let program = program("krake-testnet");
         let library =

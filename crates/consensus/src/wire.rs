@@ -393,8 +393,7 @@ pub(crate) struct Message {
 }
 
 impl Message {
-    /// Whether this is a heartbeat that only carries the commit index. It needs no answer, although
-    /// older versions send one.
+    /// Whether this is a heartbeat that only carries the commit index. It needs no answer.
     pub(crate) fn is_notice(&self) -> bool {
         self.kind == MessageKind::Heartbeat && self.reject
     }

@@ -30,7 +30,7 @@ const AT_ONCE: usize = 8;
 const SET_PODS_MAX: u64 = 1000;
 /// The name of the Lease that shows that the guard works, and of the guard's usual namespace.
 pub(crate) const GUARD: &str = "krake-guard";
-/// Nodes up to version 0.7 look for that Lease only here. GKE Autopilot forbids writing it.
+/// A node finds that Lease here in any namespace of the guard. GKE Autopilot forbids writing it.
 pub(crate) const SYSTEM: &str = "kube-system";
 /// The file in which a pod finds its namespace.
 const OWN_NAMESPACE: &str = "/var/run/secrets/kubernetes.io/serviceaccount/namespace";
@@ -386,7 +386,7 @@ pub(crate) async fn own_namespace() -> Option<String> {
     Some(text.trim().to_owned())
 }
 
-/// Notes in the cluster that its guard works: in its own namespace, and where older nodes look.
+/// Notes in the cluster that its guard works: in its own namespace, and in [`SYSTEM`].
 pub(crate) async fn beat(cluster: &Cluster) -> Result<(), BackendError> {
     let (own, mut lease) = (own_namespace().await, guard_lease());
     if let Some(own) = &own {

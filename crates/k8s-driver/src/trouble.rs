@@ -116,7 +116,7 @@ mod tests {
                     of_pod(&status).map(|trouble| trouble.message),
                     why.map(|why| format!("container `web`: {why}"))
                 );
-                // Owners of older versions read the text, and must come to the same cause.
+                // A table has only the text, and must come to the same cause.
                 if let Some(Trouble { cause, message }) = of_pod(&status) {
                     assert_eq!(
                         Some(cause),

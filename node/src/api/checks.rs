@@ -16,12 +16,10 @@ use krake_model::report::Reading;
 use krake_model::resources::parse_quantity;
 use krake_model::volume::VolumeSpec;
 use krake_node_catalog::clock::now;
-use krake_node_catalog::formats;
 use krake_node_catalog::records::{self, Assigned};
 use krake_node_federation::federation::Federation;
 use krake_node_federation::rpc::client::ask_within;
 use krake_node_federation::rpc::{Reply, Request};
-use krake_owner::world::World as _;
 use serde_json::json;
 
 use super::ApiState;
@@ -141,14 +139,8 @@ pub(super) async fn of_sites(
     is_meant: impl Fn(&str) -> bool,
 ) -> Vec<(String, String)> {
     let federation = &shared.parts.federation;
-    let (old, unheard) = (
-        federation.not_reading(formats::VOLUMES),
-        federation.network.unheard(),
-    );
-    let mut members = federation.catalog.members();
-    members.retain(|member| is_meant(&member.site.name));
-    members
-        .retain(|member| !old.contains(&member.site.name) && !unheard.contains_key(&member.node));
+    let (unheard, mut members) = (federation.network.unheard(), federation.catalog.members());
+    members.retain(|member| is_meant(&member.site.name) && !unheard.contains_key(&member.node));
     let asked = members.iter().map(async |member| {
         let reply = if member.node == federation.own {
             let own = tokio::time::timeout(ANSWER_TIME, shared.parts.agent.backend_findings());
@@ -213,26 +205,16 @@ fn on_kept<'a>(own: &str, all: impl Iterator<Item = &'a VolumeSpec>) -> Option<S
 
 /// The findings about the assignments in this node's replicas.
 fn of_assignments(federation: &Federation) -> Vec<Finding> {
-    let (catalog, world) = (&federation.catalog, federation.moment());
+    let catalog = &federation.catalog;
     let groups = catalog.shard_groups().into_iter();
     let entries = groups.flat_map(|group| catalog.list(group, records::ASSIGN));
     let findings = entries.filter_map(|(key, entry)| {
         let app = key.trim_start_matches(records::ASSIGN);
-        match records::read::<Assigned>(&key, &entry.value) {
-            Ok(assign) => {
-                let mut targets = assign.copies.iter().map(|copy| &copy.target);
-                let is_old = |at: &&Target| !world.knows_leases(&at.node) && !world.has_left(&at.node);
-                let old = assign.lease.and_then(|_| targets.find(is_old))?;
-                Some(Finding::new(
-                    format!("the exclusive application {app} is at {}, whose krake-node knows no leases", old.site),
-                    "upgrade that node. Until then the application does not fail over, and it can run twice if that node leads its shard",
-                ).of(app))
-            }
-            Err(error) => Some(Finding::new(
-                format!("{} cannot read the assignment of {app}: {error}", federation.site),
-                "this node neither moves nor removes the application. If a newer krake-node wrote the record, upgrade this one",
-            ).of(app)),
-        }
+        let error = records::read::<Assigned>(&key, &entry.value).err()?;
+        Some(Finding::new(
+            format!("{} cannot read the assignment of {app}: {error}", federation.site),
+            "this node neither moves nor removes the application. If a newer krake-node wrote the record, upgrade this one",
+        ).of(app))
     });
     findings.take(APPLICATIONS_MAX).collect()
 }
@@ -358,17 +340,6 @@ mod tests {
             problems[0].contains("cannot read the assignment of team/db"),
             "{problems:?}"
         );
-    }
-
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn an_exclusive_application_at_a_node_without_leases_is_named() {
-        let mut assign = krake_fixtures::exclusive_at(krake_fixtures::node(9));
-        let problems = problems_with(&json!(assign).to_string()).await;
-        let expected =
-            "the exclusive application team/db is at oslo, whose krake-node knows no leases";
-        assert_eq!(problems, [expected]);
-        assign.lease = None;
-        assert_eq!(problems_with(&json!(assign).to_string()).await, [""; 0]);
     }
 
     #[test]

@@ -191,7 +191,8 @@ async fn write(
         }
         // An administrator's release does not take over a definition that it has not created.
         (Some(stored), right) if right.is_err() || is_helm && !is_of_release(&stored) => {
-            if let Some(record) = admitted.audit.clone().filter(|_| !asked.is_dry_run) {
+            if !asked.is_dry_run {
+                let record = admitted.audit.clone();
                 let mut record = refusal(record, "ignored: the definition is known".to_owned());
                 name.clone_into(&mut record.name);
                 parts.trail.note(record);

@@ -57,8 +57,8 @@ pub(super) struct Admitted {
     secrets: Option<Wanted>,
     /// What it asks for, if it is for objects.
     pub(super) asked: Option<Asked>,
-    /// `None` until all members have known audit records: older nodes never remove them.
-    pub(super) audit: Option<Record>,
+    /// Its audit record, without the result.
+    pub(super) audit: Record,
 }
 
 impl Admitted {
@@ -258,7 +258,7 @@ pub(super) async fn note_failure(shared: &Shared, peer: &Peer, wanted: &Wanted, 
     let address = address.filter(|_| why.is_some() || peer.remote().is_some());
     if address.is_some_and(|one| shared.failures.is_one_too_many(one, Instant::now())) {
         tokio::time::sleep(DELAY).await;
-    } else if shared.parts.federation.has_access() {
+    } else {
         let detail = format!("401 {}", why.unwrap_or("no credentials"));
         let record = record(shared, peer, None, wanted);
         shared.parts.trail.note(refusal(record, detail));
@@ -292,7 +292,6 @@ pub(super) async fn admit(
     let mut wanted = asked
         .as_ref()
         .map_or_else(|| right_for_path(&request), right_for);
-    let is_audited = parts.federation.has_access();
     let token = bearer(request.headers());
     let is_attempt = !token.is_empty() || !peer.certificates.is_empty();
     if way == Way::Socket
@@ -329,7 +328,7 @@ pub(super) async fn admit(
         .as_ref()
         .and_then(super::dependents::endpoints::permission);
     wanted = of_endpoints.filter(|it| caller.may(it)).unwrap_or(wanted);
-    let audit = is_audited.then(|| record(&shared, &peer, Some(&caller), &wanted));
+    let audit = record(&shared, &peer, Some(&caller), &wanted);
     let secrets = is_for_apps(asked.as_ref()).then(|| reading_secrets(&wanted.namespace));
     let admitted = Arc::new(Admitted {
         secrets: secrets.filter(|right| caller.may(right)),
@@ -346,16 +345,10 @@ pub(super) async fn admit(
         Err(error) => refuse(uri.path(), error),
     };
     let status = response.status();
-    match &admitted.audit {
-        Some(pending) if status == StatusCode::FORBIDDEN => {
-            parts
-                .trail
-                .note(refusal(pending.clone(), status.to_string()));
-        }
-        Some(pending) if status.as_u16() < 400 && is_notable(&admitted.wanted) => {
-            parts.trail.note(pending.clone());
-        }
-        _ => {}
+    if status == StatusCode::FORBIDDEN {
+        (parts.trail).note(refusal(admitted.audit.clone(), status.to_string()));
+    } else if status.as_u16() < 400 && is_notable(&admitted.wanted) {
+        parts.trail.note(admitted.audit.clone());
     }
     // These answers go on with what is written later.
     let is_long =
@@ -420,10 +413,7 @@ pub(super) async fn accompany(request: Request, next: Next) -> Response {
         );
     };
     let work = Arc::clone(&admitted.caller).during(next.run(request));
-    match admitted.audit.clone() {
-        Some(pending) => audit::during(pending, work).await,
-        None => work.await,
-    }
+    audit::during(admitted.audit.clone(), work).await
 }
 
 #[cfg(test)]

@@ -5,11 +5,9 @@ use std::sync::Arc;
 use axum::Extension;
 use axum::extract::{Request, State};
 use axum::response::Response;
-use http::StatusCode;
 use krake_access::roles::FEDERATION_ADMIN;
 use krake_kube_api::ApiError;
 use krake_model::GroupId;
-use krake_node_catalog::level::Feature;
 use krake_node_catalog::operators::set_limited;
 use krake_node_objects::access::Proof;
 use krake_node_objects::store::write_error;
@@ -40,10 +38,6 @@ pub(super) async fn set(
         return Err(ApiError::forbidden(text).into());
     }
     access.catch_up().await;
-    if !Feature::LimitedOperators.is_allowed(catalog) {
-        let text = format!("this setting {}", Feature::LimitedOperators.needs());
-        return Err(ProblemJson::new(StatusCode::CONFLICT, "krake::level", text));
-    }
     let command = krake_node_federation::audit::command(vec![set_limited(limited)], "");
     let committed = catalog.propose(GroupId::META, command).await;
     let committed = committed.map_err(|error| write_error(&error))?;

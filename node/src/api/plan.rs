@@ -24,9 +24,7 @@ use krake_model::stakes::Costs;
 use krake_model::{AppKey, AppUid, ApplicationSpec, Resources, Viewed as _};
 use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::clock::now;
-use krake_node_catalog::formats;
 use krake_node_catalog::kinds::{spec_of, views};
-use krake_node_catalog::level::Feature;
 use krake_node_catalog::records::{self, PlacementStatus};
 use krake_node_federation::rpc::client::ask;
 use krake_node_federation::rpc::{self, Reply, Reserve};
@@ -134,8 +132,7 @@ fn changes(object: Option<&Value>, spec: &ApplicationSpec) -> bool {
     object.is_some_and(|object| spec_of(object).0 != *spec)
 }
 
-/// Asks a site whether the application fits there. Returns why not. `None` also means that the site
-/// cannot be asked, because a node is too old.
+/// Asks a site whether the application fits there. Returns why not.
 async fn refusal(
     parts: &ApiParts,
     question: &Question,
@@ -170,7 +167,7 @@ async fn refusal_of(
     request.manifests = serde_json::to_vec(&manifests).unwrap_or_default();
     let reply = if target.node == federation.own {
         parts.agent.capacity.ask_room(request).await
-    } else if federation.all_read(formats::ASK_ROOM) {
+    } else {
         let request = rpc::Request::AskRoom(request);
         match ask(&federation.network, target.node, &request).await {
             Ok(reply) => reply,
@@ -178,8 +175,6 @@ async fn refusal_of(
                 reason: format!("it could not be asked: {error}"),
             },
         }
-    } else {
-        return None;
     };
     match reply {
         Reply::Refused { reason } | Reply::Forbidden { reason } => Some(reason),
@@ -439,7 +434,6 @@ fn planned(
     planned.unlisted = krake_node_catalog::volumes::unlisted(catalog, app, &planned.outline.claims);
     planned.kept = krake_node_catalog::volumes::usable(catalog, app);
     planned.unowned = krake_node_catalog::volumes::unowned(catalog, &app.namespace);
-    planned.may_wait = Feature::WaitingJobs.is_allowed(catalog);
     planned.reach = parts.federation.traffic.reach(app);
     let named = &planned.outline.named_namespaces;
     planned.callees = parts.federation.traffic.offering(&app.namespace, named);

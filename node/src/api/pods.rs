@@ -87,7 +87,7 @@ pub(super) async fn enter(call: Call<'_>, request: Request) -> Result<Response, 
     let pod = call.mirror.find(&wanted.namespace, &wanted.name).await.ok();
     let origin = pod.and_then(|pod| Origin::of(&pod));
     let origin = origin.ok_or_else(|| ApiError::not_found("", "pods", &wanted.name))?;
-    if let (true, Some(pending)) = (is_shell, &admitted.audit) {
+    if is_shell {
         let words = parameters(&request).into_iter();
         let words = words.filter(|(key, _)| key == "command" || key == "ports");
         // Every member reads the audit trail, and a command may have a password.
@@ -95,7 +95,7 @@ pub(super) async fn enter(call: Call<'_>, request: Request) -> Result<Response, 
         let words: Vec<String> = words.map(|(_, word)| word).collect();
         let record = Record {
             detail: format!("at {}: {}", origin.site, words.join(" ")),
-            ..pending.clone()
+            ..admitted.audit.clone()
         };
         let recorded = shared.parts.trail.commit(record).await;
         recorded.map_err(|error| write_error(&error))?;

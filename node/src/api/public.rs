@@ -42,7 +42,7 @@ pub(crate) async fn try_gateways(
             &gateway.announcement,
             !gateway.is_silent && is_meant(at.node),
         );
-        // Older gateways count plain HTTP at their port for TLS as an error.
+        // A gateway answers plain HTTP at its port for TLS, but a load balancer before it may not.
         let asked = (offers.public.iter()).filter(|(protocol, _)| {
             runs && (**protocol == Protocol::Http || **protocol == Protocol::Tls && offers.direct)
         });

@@ -7,7 +7,7 @@ use krake_kube_api::service::query::freshness;
 use krake_model::{AppKey, Viewed as _};
 use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::kinds::spec_of;
-use krake_node_catalog::{level, records};
+use krake_node_catalog::records;
 use krake_node_objects::access::Caller;
 use krake_node_objects::admission::rbac::reading_secrets;
 use krake_node_objects::store::history::history_of;
@@ -72,17 +72,6 @@ pub(super) async fn list(
             detail,
         ));
     };
-    if !level::Feature::History.is_allowed(catalog) {
-        let detail = format!(
-            "the history of applications {}",
-            level::Feature::History.needs()
-        );
-        return Err(ProblemJson::new(
-            StatusCode::CONFLICT,
-            "krake::level",
-            detail,
-        ));
-    }
     let hides = (caller.iter()).any(|caller| !caller.may(&reading_secrets(&app.namespace)));
     let (keys, spec) = (
         holding.and_then(|one| one.held().keys.clone()),

@@ -16,7 +16,6 @@ use krake_access::roles::APPLICATIONS_OF_SITE;
 use krake_kube_api::ApiError;
 use krake_model::Timestamp;
 use krake_node_catalog::clock::now;
-use krake_node_catalog::formats;
 use krake_node_catalog::kinds::GROUP;
 use krake_node_federation::federation::Federation;
 use krake_node_site::savings;
@@ -189,10 +188,7 @@ pub(super) async fn report(
             site: wanted.site.as_deref(),
             lists_stays: wanted.app.is_some(),
         };
-        let report = Report {
-            waits_for: federation.not_reading(formats::SAVINGS),
-            ..Report::new(history, runs, question)
-        };
+        let report = Report::new(history, runs, question);
         if wanted.format != Some(Format::Csv) {
             return Json(report).into_response();
         }

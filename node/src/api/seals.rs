@@ -18,7 +18,6 @@ use krake_model::decision::Target;
 use krake_model::volume::Writes;
 use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::clock::now;
-use krake_node_catalog::level::Feature;
 use krake_node_catalog::sealed::{self, Holding};
 use krake_node_catalog::{records, volumes};
 use krake_node_objects::namespaces::may_seal;
@@ -143,10 +142,6 @@ pub(super) async fn create(
     let groups = Catalog::all_groups(catalog.shards);
     let read = parts.store.read(&groups, Freshness::Latest).await;
     read.map_err(unread)?;
-    if !Feature::Seals.is_allowed(catalog) {
-        let text = format!("a sealed namespace {}", Feature::Seals.needs());
-        return Err(ProblemJson::new(StatusCode::CONFLICT, "krake::level", text));
-    }
     let known = sealed::recorded(catalog, &namespace).and_then(Seal::read);
     match &known {
         None => may_seal(catalog, &namespace).map_err(refused)?,
@@ -415,8 +410,6 @@ pub(super) async fn change(
     if holding.publish(catalog).await.is_ok() && may_remove {
         let _ = holding.renew(catalog).await;
     }
-    if let Some(record) = admitted.audit.clone() {
-        shared.parts.trail.note(record);
-    }
+    shared.parts.trail.note(admitted.audit.clone());
     Ok(Json(json!({"unreached": reasons(&unreached)})))
 }

@@ -11,7 +11,6 @@ use krake_model::AppKey;
 use krake_model::assignment::Assigned;
 use krake_model::legacy::FORGOTTEN;
 use krake_model::stakes::{Emptying, Outcome, Stake, Stakes};
-use krake_node_catalog::level::Feature;
 use krake_node_catalog::{records, volumes};
 use krake_node_objects::admission::transfers::volume_size;
 use krake_owner::stakes::{at_site, of_kept};
@@ -82,11 +81,6 @@ fn concerns(assign: &Assigned, site: &str) -> bool {
 fn in_catalog(parts: &ApiParts, site: &str, how: Emptying, query: &Query) -> Vec<Stake> {
     let (federation, real) = (&parts.federation, parts.federation.moment());
     let catalog = &federation.catalog;
-    // Without transfers, a site does not wait for its applications with data.
-    let how = match how {
-        Emptying::Leave if !Feature::Transfers.is_allowed(catalog) => Emptying::Force,
-        how => how,
-    };
     let mut supposed = Supposed::new(&real);
     for site in query.with.split(',').chain([site]) {
         supposed.empty(site, how);

@@ -8,6 +8,7 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use http::StatusCode;
 use krake_answers::status::FederationStatus;
+use krake_kube_api::ApiError;
 use krake_model::GroupId;
 use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::clock::now;
@@ -146,6 +147,7 @@ fn of(federation: &Federation, ready_timeout: Duration) -> Answer {
         "federation": {"name": federation.genesis.name, "id": id, "shards": federation.genesis.shard_count},
         "level": level::of(&federation.catalog),
         "newestLevel": level::NEWEST,
+        "pause": *federation.pause.lock(),
         "operatorsLimited": operators::are_limited(&federation.catalog),
         "servedBy": &*federation.site,
         "isolated": moment.isolated(),
@@ -156,6 +158,28 @@ fn of(federation: &Federation, ready_timeout: Duration) -> Answer {
         "sites": sites,
         "groups": groups,
     })))
+}
+
+pub(super) const FINISH: &str = "/v1/upgrade/finish";
+
+/// Refuses changes while the level is too low, except those that help to raise it.
+pub(super) async fn refuse_while_paused(
+    State(shared): State<ApiState>,
+    request: axum::extract::Request,
+    next: axum::middleware::Next,
+) -> axum::response::Response {
+    let (method, path) = (request.method(), request.uri().path());
+    let is_allowed = method.is_safe()
+        || method == "DELETE" && path.starts_with("/apis/krake.dev/v1/sites/")
+        || [FINISH, "/v1/consensus/", "/v1/session/", "/v1/testnet/"]
+            .iter()
+            .any(|start| path.starts_with(start));
+    let pause = shared.parts.federation.pause.lock().clone();
+    match pause.filter(|_| !is_allowed) {
+        // The wait may take hours, so clients get no time for a retry.
+        Some(why) => super::json::refuse(path, ApiError::new(503, "ServiceUnavailable", why)),
+        None => next.run(request).await,
+    }
 }
 
 pub(super) async fn finish_upgrade(State(shared): State<ApiState>) -> Answer {

@@ -479,9 +479,6 @@ async fn who_takes_a_site_out_is_asked_where_data_would_be_lost() {
     run("web", "ConfigMap").await;
     refuses(false, Some(disagree), last).await;
     run("db", "PersistentVolumeClaim").await;
-    node.set_level(2).await;
-    refuses(false, Some(disagree), "without this data (default/db)").await;
-    node.set_level(3).await;
     refuses(
         false,
         Some(disagree),

@@ -1,10 +1,7 @@
 //! Moves with data and standbys, for `/metrics`, `krakectl doctor` and `krake-node leave`.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 
-use axum::Json;
-use axum::extract::State;
 use krake_answers::doctor::APPLICATIONS_MAX;
 use krake_answers::transfers::standby_of;
 use krake_model::application::CopyRole;
@@ -12,26 +9,14 @@ use krake_model::condition::ConditionType;
 use krake_model::{AppKey, GroupId, Timestamp, Viewed as _};
 use krake_node_catalog::catalog::{self, Catalog};
 use krake_node_catalog::clock::now;
-use krake_node_catalog::level::Feature;
 use krake_node_catalog::records;
 use krake_node_federation::federation::Federation;
-use krake_node_objects::admission::transfers::{obstacle, volume_size};
-use krake_owner::transfers::handover;
 use krake_owner::world::World as _;
-use krake_workload::data::{fate_at, follows};
+use krake_workload::data::follows;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use serde_json::{Value, json};
-
-use super::ApiState;
-use super::json::Answer;
-
-/// Where `krake-node leave` up to version 0.7 asks for the [`Handovers`].
-pub(super) const HANDOVER: &str = "/v1/handover";
-
-/// Where the volumes of each application would go if this site left, or why nowhere.
-type Handovers = BTreeMap<String, Result<String, String>>;
+use serde_json::Value;
 
 /// The Applications in these groups whose JSON contains `text`. Parsing all would take too long.
 pub(super) fn containing(
@@ -50,24 +35,6 @@ pub(super) fn containing(
         let (namespace, name) = key.strip_prefix(PREFIX)?.split_once('/')?;
         Some((AppKey::new(namespace, name), catalog::parse(&key, &entry)?))
     })
-}
-
-/// Answers with null while the federation's level allows no transfers.
-pub(super) async fn handovers(State(shared): State<ApiState>) -> Answer {
-    let (federation, defaults) = (&shared.parts.federation, &shared.parts.defaults);
-    let (catalog, site) = (&federation.catalog, &federation.site);
-    if !Feature::Transfers.is_allowed(catalog) {
-        return Ok(Json(Value::Null));
-    }
-    let (moment, here) = (federation.moment(), format!(r#""site":"{site}""#));
-    let all = containing(catalog, catalog.shard_groups(), &here).filter_map(|(key, object)| {
-        fate_at(&object, site)?;
-        let (app, ..) = krake_node_owner::stored(federation, defaults, &key)?;
-        let to = obstacle(&object, &app.status).map_or_else(|| handover(&app, &moment), Err);
-        let way = to.map(|to| format!("to {} ({})", to.site, volume_size(&object, &app.status)));
-        Some((key.to_string(), way))
-    });
-    Ok(Json(json!(Handovers::from_iter(all))))
 }
 
 /// The problem and the help for each application whose data is to follow it, and whose site cannot

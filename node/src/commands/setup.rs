@@ -23,14 +23,19 @@ impl krake_setup::Node for ThisNode {
     }
 
     async fn found(&self, config: &Config) -> anyhow::Result<PathBuf> {
-        Ok(joining::init(config).await?.token_file)
+        Ok(super::found(config).await?.token_file)
     }
 
     async fn try_ports(&self, token: &str, ports: &[Port]) -> anyhow::Result<(String, Vec<bool>)> {
-        ports::try_from_outside(token, ports).await
+        let ports = ports.iter().map(|port| ports::Port {
+            listen: port.listen,
+            told: port.told.clone(),
+            is_udp: port.is_udp,
+        });
+        ports::try_from_outside(token, &Vec::from_iter(ports)).await
     }
 
     async fn join(&self, config: &Config, token: &str) -> anyhow::Result<String> {
-        joining::join(config, token).await
+        super::join(config, token).await
     }
 }

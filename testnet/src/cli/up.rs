@@ -331,7 +331,7 @@ async fn show(testnet: &Testnet, state: &State, demo: bool, detach: bool) {
 }
 
 /// A link that logs a browser in. If possible, it leads to a site other than `runs_at`, because a
-/// suggested command kills that one. Nodes of earlier versions make none.
+/// suggested command kills that one.
 async fn dashboard(testnet: &Testnet, runs_at: Option<&str>) -> Option<String> {
     let sites = testnet.sites().ok()?.into_iter();
     let site = sites.min_by_key(|site| runs_at == Some(site.name.as_str()))?;

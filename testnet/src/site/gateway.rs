@@ -102,8 +102,7 @@ fn own_address(site: &SiteState, gateway: &Gateway, state: &State) -> Ipv4Addr {
     }
 }
 
-/// The configuration of a gateway: that of its `node`, and the table `[gateway]`. It is a file of
-/// its own, because older nodes refuse that table.
+/// The configuration of a gateway: that of its `node`, and the table `[gateway]`.
 pub(super) fn config(
     node: &str,
     site: &SiteState,

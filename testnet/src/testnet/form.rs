@@ -83,7 +83,7 @@ impl Testnet {
         if self.zone_certificate(state).is_some() {
             self.start_issuer()?;
         }
-        let has_gateways = self.has_gateways(state).await?;
+        let has_gateways = state.sites.iter().any(|site| site.gateway.is_some());
         if has_gateways {
             self.until_linked(state).await?;
         }

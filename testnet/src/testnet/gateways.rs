@@ -60,15 +60,6 @@ impl Testnet {
         }
     }
 
-    /// Whether the sites have gateways that their nodes accept. At level 1, nodes refuse them.
-    pub(super) async fn has_gateways(&self, state: &State) -> anyhow::Result<bool> {
-        let Some(site) = state.sites.iter().find(|site| site.gateway.is_some()) else {
-            return Ok(false);
-        };
-        let status = self.client(&site.profile.name)?.get("/v1/status").await?;
-        Ok(status["level"].as_u64().is_some_and(|level| level > 1))
-    }
-
     /// Waits until every node lists all gateways, and each gateway has all the links it can have.
     pub(super) async fn until_linked(&self, state: &State) -> anyhow::Result<()> {
         let linked = async |site: &SiteState| {
@@ -180,7 +171,7 @@ mod tests {
             ZoneCertificate::of(&directory, state)
         };
         assert_eq!(ensure(&state), None);
-        assign_gateways(&directory, &mut state, &options, || true).unwrap();
+        assign_gateways(&directory, &mut state, &options).unwrap();
         assert_eq!(ZoneCertificate::of(&directory, &state), None);
         let pair = ensure(&state).unwrap().pair;
         assert_eq!(pair.metadata().unwrap().permissions().mode() & 0o777, 0o600);
@@ -205,7 +196,7 @@ mod tests {
         options.gateways = Some(true);
         options.dial_out = vec!["paris".to_owned(), "stockholm".to_owned()];
         let mut state = prepare(&directory, None, &options).unwrap();
-        assign_gateways(&directory, &mut state, &options, || true).unwrap();
+        assign_gateways(&directory, &mut state, &options).unwrap();
         let check = |site: &str, listed: &[&str], linked: &[&str]| {
             let items = listed.iter().map(|it| json!({"name": it, "site": it}));
             let report = json!({"items": items.collect::<Vec<_>>(), "own": [{"linked": linked}]});

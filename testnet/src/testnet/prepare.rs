@@ -58,22 +58,20 @@ pub(super) fn prepare(
     Ok(state)
 }
 
-/// Gives each site a gateway, or none. A gateway keeps its ports across restarts. `is_supported`
-/// says whether the program `krake-node` has a gateway.
+/// Gives each site a gateway, or none. A gateway keeps its ports across restarts.
 pub(super) fn assign_gateways(
     directory: &Directory,
     state: &mut State,
     options: &UpOptions,
-    is_supported: impl FnOnce() -> bool,
 ) -> anyhow::Result<()> {
     const PORTS: usize = 5;
     for name in &options.dial_out {
         state.site(name)?;
     }
     state.gateways = options.gateways.or(state.gateways);
-    if state.gateways != Some(true) || !is_supported() {
+    if state.gateways != Some(true) {
         if !options.dial_out.is_empty() {
-            bail!("--dial-out needs gateways, but they are off or this krake-node has none");
+            bail!("--dial-out needs gateways, but they are off");
         }
         for site in &mut state.sites {
             site.gateway = None;
@@ -173,21 +171,20 @@ mod tests {
             site.as_object_mut().unwrap().remove("gateway");
         }
         let mut state: State = serde_json::from_value(old).unwrap();
-        let mut start = |gateways, dial_out: &[&str], is_supported| {
+        let mut start = |gateways, dial_out: &[&str]| {
             options.gateways = gateways;
             options.dial_out = dial_out.iter().map(ToString::to_string).collect();
-            assign_gateways(&directory, &mut state, &options, || is_supported)
+            assign_gateways(&directory, &mut state, &options)
                 .map(|()| state.site("paris").unwrap().gateway)
         };
-        assert_eq!(start(None, &[], true).unwrap(), None);
-        assert_eq!(start(Some(true), &[], false).unwrap(), None);
-        let paris = start(Some(true), &["paris"], true).unwrap();
+        assert_eq!(start(None, &[]).unwrap(), None);
+        let paris = start(Some(true), &["paris"]).unwrap();
         assert!(paris.unwrap().dials_out);
-        assert_eq!(start(None, &[], true).unwrap(), paris);
-        let error = start(None, &["pariss"], true).unwrap_err().to_string();
+        assert_eq!(start(None, &[]).unwrap(), paris);
+        let error = start(None, &["pariss"]).unwrap_err().to_string();
         assert!(error.contains("did you mean `paris`?"), "{error}");
-        assert_eq!(start(Some(false), &[], true).unwrap(), None);
-        assert!(start(None, &["paris"], true).is_err());
+        assert_eq!(start(Some(false), &[]).unwrap(), None);
+        assert!(start(None, &["paris"]).is_err());
     }
 
     #[test]

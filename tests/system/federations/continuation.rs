@@ -229,7 +229,9 @@ fn braked(site: &Site) -> impl FnOnce() {
     });
     move || {
         brake["metadata"]["finalizers"] = json!([]);
-        site.cluster_put("/api/v1/namespaces/krake-default/configmaps/brake", &brake);
+        brake["metadata"]["resourceVersion"].take();
+        let path = "/api/v1/namespaces/krake-default/configmaps/brake";
+        succeeded(&site.cluster_request(http::Method::PUT, path, Some(&brake)));
     }
 }
 
@@ -292,8 +294,11 @@ fn the_schedule_of_an_operator_exists_in_one_copy_at_a_time() {
     let mut shop = app("shop", "10m", "carbon");
     add_manifest(&mut shop, brake());
     add_manifest(&mut shop, custom::object("CronLever", "default", 1));
+    shop["spec"]["placement"]["pin"] = json!({"site": "stockholm"});
     deploy(net, &shop, "stockholm");
-    succeeded(&ctl(net, "move shop --to dresden"));
+    until("dresden serves the kind", || {
+        ctl(net, "move shop --to dresden").status.success()
+    });
     let release = braked(first);
     assert_eq!(at(second, "cronlevers", "main"), None);
     release();

@@ -276,20 +276,6 @@ fn a_start_after_the_latest_time_is_a_warning() {
 }
 
 #[test]
-fn waiting_and_a_ttl_need_level_3() {
-    let stored = Path::new(env!("CARGO_MANIFEST_DIR")).join("stored/0.5.0.tar.xz");
-    let net = Testnet::up_stored(&stored);
-    succeeded(&ctl(&net, "status --wait"));
-    let mut bare = job("bare", "10m");
-    bare["metadata"]["annotations"] = json!({});
-    let mut expiring = only("expiring", &[bare]);
-    expiring["spec"]["ttlAfterFinished"] = "1h".into();
-    for app in [only("train", &[job("train", "10m")]), expiring] {
-        refused(&ctl_with(&net, "apply", &app), &["needs level 3"]);
-    }
-}
-
-#[test]
 fn an_array_that_may_wait_gets_no_part_in_bad_hours() {
     use krake_tests::jobs::{Runs, array, job};
 

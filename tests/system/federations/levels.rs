@@ -1,21 +1,23 @@
-//! A data directory and a Node carry the level of the federation, whatever the program knows.
+//! How the level of a federation rises, and what its nodes do below the floor.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
 
-use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use krake_node_catalog::level::NEWEST;
-use krake_tests::apps::{app, ctl, ctl_with};
-use krake_tests::sealed::{User, holders};
+use krake_node_catalog::level::{FLOOR, NEWEST};
+use krake_tests::apps::{ctl, ctl_with};
 use krake_tests::{Site, Testnet, refused, succeeded, wait_for};
+use krake_workload::list;
 use serde_json::{Value, json};
 
 const SOON: Duration = Duration::from_secs(60);
 
+fn archive(version: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("stored/{version}.tar.xz"))
+}
+
 fn stored(version: &str) -> Testnet {
-    let file = format!("stored/{version}.tar.xz");
-    let net = Testnet::up_stored(&Path::new(env!("CARGO_MANIFEST_DIR")).join(file));
+    let net = Testnet::up_stored(&archive(version));
     succeeded(&ctl(&net, "status --wait"));
     net
 }
@@ -24,49 +26,22 @@ fn stored_level(site: &Site) -> String {
     std::fs::read_to_string(site.data_dir.join("VERSION")).unwrap()
 }
 
-/// The files of a data directory, with the byte that names the format of the versioned ones.
-fn layout(site: &Site) -> BTreeSet<(String, Option<u8>)> {
-    let entries = std::fs::read_dir(&site.data_dir).unwrap();
-    let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
-    let with_format = |name: String| {
-        let is_versioned = matches!(&*name, "membership" | "boot");
-        let format = is_versioned.then(|| std::fs::read(site.data_dir.join(&name)).unwrap()[0]);
-        (name, format)
-    };
-    names.map(with_format).collect()
-}
-
-/// Replaces the node of paris by one with an empty data directory, which joins and starts.
+/// Replaces the stopped node of paris by one with an empty data directory, which joins.
 fn join_new_node(net: &Testnet, level: u32) -> &Site {
     let paris = net.site("paris");
-    net.run(&["chaos", "kill", "paris", "--node-only"]);
     wait_for("paris is removed", SOON, || {
         ctl(net, "delete site paris --force");
         let sites = net.site("dresden").get(&["sites"])?;
         (sites["items"].as_array()?.len() == 2).then_some(())
     });
     std::fs::remove_dir_all(&paris.data_dir).unwrap();
-    let token = ctl(net, "token create -o json");
-    succeeded(&token);
+    let token = wait_for("the federation invites", SOON, || {
+        Some(ctl(net, "token create -o json")).filter(|token| token.status.success())
+    });
     let token: Value = serde_json::from_slice(&token.stdout).unwrap();
     succeeded(&paris.node(&["join", token["token"].as_str().unwrap()], SOON));
     assert_eq!(stored_level(paris), level.to_string());
     paris
-}
-
-/// Checks a federation whose site paris has joined, and has never started.
-fn holds_up_neither_accounts_nor_users(net: &Testnet) {
-    let dresden = net.site("dresden");
-    let joined = wait_for("dresden knows paris", SOON, || {
-        dresden.get(&["nodes", "paris"])
-    });
-    assert!(joined["spec"]["reads"].is_null(), "{joined}");
-    let report = wait_for("a report", SOON, || {
-        let report = ctl(net, "report -o json");
-        serde_json::from_slice::<Value>(&report.stdout).ok()
-    });
-    assert_eq!(report["waitsFor"], json!([]));
-    succeeded(&ctl(net, "user create ada --role view --namespace default"));
 }
 
 fn start(net: &Testnet, site: &Site, level: u32) {
@@ -77,76 +52,69 @@ fn start(net: &Testnet, site: &Site, level: u32) {
     assert_eq!(stored_level(site), level.to_string());
 }
 
-/// Version 0.5.0 opens a directory whose `VERSION` is 1 or 2, and whose files have its formats.
-#[test]
-fn a_new_node_joins_at_level_2_and_keeps_a_directory_that_0_5_0_opens() {
-    let net = stored("0.5.0");
-    let paris = join_new_node(&net, 2);
-    holds_up_neither_accounts_nor_users(&net);
-    start(&net, paris, 2);
-    let released = [
-        ("VERSION", None),
-        ("boot", Some(2)),
-        ("catalog", None),
-        ("membership", Some(2)),
-        ("node.key", None),
-        ("site.redb", None),
-    ];
-    let released = BTreeSet::from(released.map(|(name, format)| (name.to_owned(), format)));
-    let found = layout(paris);
-    assert!(found.is_superset(&released), "{found:?}");
-}
-
-#[test]
-fn a_new_node_joins_below_the_newest_level_of_its_program() {
-    let net = stored("0.4.0");
-    let paris = join_new_node(&net, 1);
-    start(&net, paris, 1);
-}
-
-#[test]
-fn a_restored_directory_has_the_level_of_the_backup_before_its_node_starts() {
-    for (version, level) in [("0.4.0", "1"), ("0.5.0", "2")] {
-        let net = stored(version);
-        let paris = net.site("paris");
-        let file = net.directory().join("backup");
-        let file = file.to_str().unwrap();
-        succeeded(&paris.node(&["backup", file], SOON));
-        net.run(&["chaos", "kill", "paris", "--node-only"]);
-        std::fs::remove_dir_all(&paris.data_dir).unwrap();
-        succeeded(&paris.node(&["restore", file], SOON));
-        assert_eq!(stored_level(paris), level);
+/// A stored federation whose nodes are stopped, and have the data directories of the archive.
+fn stopped(version: &str) -> Testnet {
+    let net = stored(version);
+    let fresh = net.directory().join("fresh");
+    Testnet::unpack(&archive(version), &fresh);
+    for site in net.sites() {
+        net.run(&["chaos", "kill", &site.name, "--node-only"]);
+        std::fs::remove_dir_all(&site.data_dir).unwrap();
+        let inner = site.data_dir.strip_prefix(net.directory()).unwrap();
+        std::fs::rename(fresh.join("net").join(inner), &site.data_dir).unwrap();
     }
+    net
 }
 
 #[test]
-fn a_federation_of_0_5_0_copies_no_volumes_before_its_level_rises() {
-    let net = stored("0.5.0");
-    let mut db = app("guarded", "10m", "carbon");
-    db["spec"]["standby"] = json!({"every": "5m"});
-    refused(&ctl_with(&net, "apply", &db), &["needs level 3"]);
-    refused(
-        &ctl(&net, "move web --to paris --copy-data"),
-        &["needs level 3"],
-    );
-    succeeded(&ctl(&net, "upgrade finish"));
-    succeeded(&ctl_with(&net, "apply", &db));
+fn below_the_floor_a_node_names_the_silent_member_and_serves_only_what_ends_the_wait() {
+    let net = &stopped("0.5.0");
+    let dresden = net.site("dresden");
+    let pods = || {
+        let pods = net
+            .sites()
+            .iter()
+            .map(|site| site.cluster_get(&["pods", "-A"]).unwrap());
+        let uids = |all: Value| {
+            Vec::from_iter(
+                list(&all, "items")
+                    .iter()
+                    .map(|pod| pod["metadata"]["uid"].clone()),
+            )
+        };
+        Vec::from_iter(pods.map(uids))
+    };
+    let before = pods();
+    std::thread::scope(|scope| {
+        for site in ["dresden", "stockholm"] {
+            scope.spawn(move || net.run(&["chaos", "restart", site]));
+        }
+    });
+    let waits = "these sites are silent: paris.";
+    wait_for("the status names paris", SOON, || {
+        let status = ctl(net, "status");
+        let is_named = String::from_utf8_lossy(&status.stdout).contains(waits);
+        (is_named && !status.status.success()).then_some(())
+    });
+    let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "new"}});
+    let create = || ctl_with(net, "apply --name new", &map);
+    refused(&create(), &["until the federation has level 5"]);
+    let file = net.directory().join("backup");
+    let file = file.to_str().unwrap();
+    succeeded(&dresden.node(&["backup", file], SOON));
+    assert_eq!((stored_level(dresden), pods()), ("2".to_owned(), before));
+
+    let paris = join_new_node(net, FLOOR);
+    succeeded(&create());
+    std::fs::remove_dir_all(&paris.data_dir).unwrap();
+    succeeded(&paris.node(&["restore", file], SOON));
+    assert_eq!(stored_level(paris), "2");
 }
 
 #[test]
 fn a_federation_of_0_5_0_keeps_its_defaults_until_one_command_changes_them() {
     let net = stored("0.5.0");
     let defaults = || succeeded(&ctl(&net, "get placementdefaults default -o json"));
-    refused(&ctl(&net, "upgrade defaults"), &["needs level 3"]);
-    refused(&ctl(&net, "operators limit"), &["needs level 3"]);
-    let (site, user) = (&net.sites()[0], User::at(&net.sites()[0]));
-    let seal = format!("seal vault --to {}", holders(&net, &[&site.name]));
-    // The node signs its address a moment after its start.
-    wait_for("a seal is refused for the level", SOON, || {
-        let said = String::from_utf8(user.ctl(&seal).stderr).ok()?;
-        said.contains("needs level 3").then_some(())
-    });
-    succeeded(&ctl(&net, "upgrade finish"));
     let old = defaults();
     assert!(
         old.contains("\"stickiness\"") && !old.contains("lookAheadHours"),
@@ -163,8 +131,13 @@ fn a_federation_of_0_5_0_keeps_its_defaults_until_one_command_changes_them() {
 #[test]
 fn a_federation_of_0_8_0_keeps_level_5_until_the_upgrade_is_finished() {
     let net = stored("0.8.0");
+    net.run(&["chaos", "kill", "paris", "--node-only"]);
     let paris = join_new_node(&net, 5);
-    holds_up_neither_accounts_nor_users(&net);
+    succeeded(&ctl(
+        &net,
+        "user create ada --role view --namespace default",
+    ));
+    assert!(ctl(&net, "status").stdout.ends_with(b"last release\n"));
     refused(&ctl(&net, "upgrade finish"), &["stays at 5", "paris"]);
     start(&net, paris, 5);
     wait_for("the level rises", SOON, || {

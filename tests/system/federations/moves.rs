@@ -1,10 +1,7 @@
 //! A move costs no working version, and repeats no Job that must run once.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
 
-use std::path::Path;
-
-use krake_node_catalog::level::NEWEST;
-use krake_tests::apps::{app, ctl, ctl_with, node, runs_only_at, says, serving, until};
+use krake_tests::apps::{app, ctl, ctl_with, runs_only_at, says};
 use krake_tests::{Testnet, refused, succeeded};
 use serde_json::{Value, json};
 
@@ -71,44 +68,6 @@ fn a_drain_starts_the_last_ready_revision_without_its_completed_job() {
         &ctl(&net, "rollout undo web --to-revision 7"),
         &["revisions: 2, 3, 4"],
     );
-}
-
-#[test]
-fn the_level_rises_when_every_member_is_there_and_switches_features_on() {
-    let net =
-        Testnet::up_stored(&Path::new(env!("CARGO_MANIFEST_DIR")).join("stored/0.4.0.tar.xz"));
-    let levels = || {
-        net.sites()
-            .iter()
-            .map(|site| std::fs::read_to_string(site.data_dir.join("VERSION")).unwrap())
-    };
-    let finish = ["krakectl upgrade finish"];
-    assert!(succeeded(&ctl(&net, "status --wait")).contains(finish[0]));
-    succeeded(&node(&net).apply(&app("new", "10m", "carbon")));
-    until(&net, "new", "runs", |app| {
-        app["status"]["phase"] == "Running"
-    });
-    let defaults = json!({"apiVersion": "krake.dev/v1", "kind": "PlacementDefaults",
-        "metadata": {"name": "default"}, "spec": {"exchanges": false}});
-    refused(&ctl_with(&net, "apply", &defaults), &finish);
-    let mut offering = serving(app("db", "10m", "carbon"));
-    offering["spec"]["source"]["manifests"][1]["metadata"]["annotations"] =
-        json!({"krake.dev/offer-to": "front"});
-    refused(&node(&net).apply(&offering), &["offer-to needs level 3"]);
-    refused(&ctl(&net, "move new --to paris"), &finish);
-    refused(&ctl(&net, "rollout history new"), &finish);
-    net.run(&["chaos", "kill", "paris", "--node-only"]);
-    refused(&ctl(&net, "upgrade finish"), &["are silent: paris"]);
-    assert!(levels().all(|level| level == "1"));
-
-    net.run(&["chaos", "restart", "paris"]);
-    succeeded(&ctl(&net, "status --wait"));
-    let raised = format!("has level {NEWEST} now");
-    assert!(succeeded(&ctl(&net, "upgrade finish")).contains(&raised));
-    assert!(levels().all(|level| level == NEWEST.to_string()));
-    assert!(!succeeded(&ctl(&net, "status")).contains(finish[0]));
-    succeeded(&ctl_with(&net, "apply", &defaults));
-    succeeded(&ctl(&net, "move new --to paris --wait"));
 }
 
 #[test]

@@ -300,6 +300,10 @@ fn jobs_that_stay_with_their_namespace_obey_the_limit_but_a_rollout_does_not() {
     };
     steer(&net, "dresden", "limit", 90.0);
     apply_web(&net, 1, &[]);
+    until("the site counts the watts of the service", || {
+        let shown = node(&net).get(&["sites", "dresden"]).unwrap_or_default();
+        shown["status"]["metrics"]["power.used"].as_f64() > Some(30.0)
+    });
     submit(&net, "a", 3, LONG);
     only_run(&["a-0", "a-1"]);
     until_held(&net, "a-2");

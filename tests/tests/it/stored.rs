@@ -1,4 +1,4 @@
-//! Today's nodes open the data of earlier versions.
+//! Today's nodes open the data of earlier versions, and raise it to the level of the last release.
 //!
 //! `tests/stored/` has a federation of three sites for each such version, with everything that it
 //! showed before it was stopped. The test sets the testnet's clock to that time, because tokens,
@@ -112,6 +112,12 @@ async fn opens_whole(file: &str, meanwhile: impl FnOnce(&Testnet)) {
     // Otherwise the testnet would do this, and note the time of the build with its shifted clock.
     ensure_programs(&Progress::default()).await.unwrap();
     let net = &Testnet::up_stored_at_its_time(&Path::new(ARCHIVES).join(file));
+    for site in net.sites() {
+        becomes("the level", &level::FLOOR.into(), || {
+            let mut status: Value = serde_json::from_slice(&site.raw("/v1/status").stdout).ok()?;
+            status["pause"].is_null().then(|| status["level"].take())
+        });
+    }
     let stored = std::fs::read(net.directory().join(SHOWN)).unwrap();
     let stored: Value = serde_json::from_slice(&stored).unwrap();
     is_as_stored(net, &stored).await;
@@ -162,7 +168,7 @@ async fn is_as_stored(net: &Testnet, stored: &Value) {
         }
         becomes("further", &further, || {
             let mut now = shown::further(net, period)?;
-            if is_close(&now["savings"], &further["savings"]) {
+            if stored.get("work").is_some() && is_close(&now["savings"], &further["savings"]) {
                 now["savings"] = further["savings"].clone();
             }
             Some(now)
@@ -177,8 +183,8 @@ async fn is_as_stored(net: &Testnet, stored: &Value) {
     }
 }
 
-/// Whether all amounts are within a thousandth of the stored ones. A period that ends within an
-/// hour changes slightly while the sites account the rest of that hour.
+/// Whether all amounts are within a thousandth of the stored ones. The sites of the last release
+/// continue the account of their last hour, and the stored period is a share of that hour.
 fn is_close(amounts: &Value, stored: &Value) -> bool {
     stored.as_object().unwrap().iter().all(|(key, stored)| {
         let both = amounts[key].as_f64().zip(stored.as_f64());

@@ -121,7 +121,7 @@ export interface Backend {
   healthy: boolean;
   message: string;
   name: string;
-  /** Kubernetes, OpenShift, OpenStack or vSphere. Nodes up to version 0.5.0 do not tell it. */
+  /** Kubernetes, OpenShift, OpenStack or vSphere. */
   platform: string | null;
   reserved: Resources;
   total: Resources;
@@ -766,11 +766,6 @@ export interface Report {
   total: Figures;
   /** The end. */
   until: Timestamp;
-  /**
-   * The sites whose nodes are too old for accounting. No site stores records while there are
-   * any.
-   */
-  waitsFor: string[];
 }
 
 /** An amount of CPU, memory and pods. */
@@ -922,8 +917,6 @@ export interface StandbyStatus {
   id: string;
   /** Whether it consists of the kept volumes that the last move has left. */
   isKept?: boolean;
-  /** Whether the image of the sending mover is too old to notice an emptied volume. */
-  isUnguarded?: boolean;
   /**
    * Whether its data was captured without proof, and the pods have not stayed ready since. It
    * may then have the same damage as their volumes.
@@ -1006,7 +999,7 @@ export interface Traffic {
   requests: number;
   /** Requests that the application itself has answered with 5xx. */
   serverErrors: number;
-  /** The gateways that have not answered, or are too old to count. */
+  /** The gateways that have not answered. */
   unanswered: string[];
   /** The gateways that have too many applications to count this one by itself. */
   uncounted: string[];
@@ -1078,18 +1071,15 @@ export interface Why {
   decision: DecisionRecord | null;
   /** Whether a move with data lets no new Job start. */
   defersJobs: boolean;
-  /** Its health now. Nodes up to version 0.6.0 do not say it. */
+  /** Its health now. */
   health: Health | null;
   /** Earlier decisions, newest first. */
   history: DecisionSummary[];
   /** Its Jobs that may wait. */
   jobs: JobStatus[];
-  /**
-   * What would make it move, after the words "it moves". Absent at several sites, and at nodes
-   * up to version 0.5.0.
-   */
+  /** What would make it move, after the words "it moves". Absent at several sites. */
   moves: string | null;
-  /** What the answering node would decide now. Nodes of version 0.1.0 do not say it. */
+  /** What the answering node would decide now. */
   now: DecisionRecord | null;
   /** What the answering node would decide now for each slot. */
   nowSlots: DecisionRecord[];

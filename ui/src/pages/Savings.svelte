@@ -132,7 +132,7 @@
       </Card>
       <Groups {report} groups={GROUPS} {by} />
     {:else}
-      <NoRecords waitsFor={report.waitsFor} />
+      <NoRecords />
     {/if}
   {/snippet}
 </Loaded>

@@ -55,11 +55,15 @@ pub struct Demand {
     pub is_everywhere: bool,
 }
 
+fn is_limit_or_count(resource: &str) -> bool {
+    is_limit(resource) || objects::resource_of(resource).is_some()
+}
+
 impl Demand {
     /// The part whose change makes pods that do not state this resource new. Another ConfigMap does
     /// not.
     fn for_pods(&self, resource: &str) -> Self {
-        let matters = |one: &String| one == resource || !is_recent(one);
+        let matters = |one: &String| one == resource || !is_limit_or_count(one);
         let mut part = self.clone();
         part.amounts.retain(|one, _| matters(one));
         part.unstated.retain(matters);
@@ -128,11 +132,6 @@ pub fn resource_of(key: &str) -> Option<&str> {
 
 fn is_limit(resource: &str) -> bool {
     LIMITS.iter().any(|(limit, _)| *limit == resource)
-}
-
-/// Whether nodes below level 5 ignore this resource in a quota.
-pub fn is_recent(resource: &str) -> bool {
-    is_limit(resource) || objects::resource_of(resource).is_some()
 }
 
 /// The custom kind whose objects a key of `spec.hard` counts, as `PLURAL.GROUP`.
@@ -589,12 +588,12 @@ mod tests {
             ("gold.storageclass.storage.k8s.io/pods", None),
         ] {
             assert_eq!(resource_of(key), resource, "{key}");
-            assert!(resource.is_none_or(is_recent), "{key}");
+            assert!(resource.is_none_or(is_limit_or_count), "{key}");
         }
         assert!(
             ![CPU, PODS, STORAGE, APPLICATIONS]
                 .into_iter()
-                .any(is_recent)
+                .any(is_limit_or_count)
         );
     }
 

@@ -138,15 +138,7 @@ pub fn built_in(name: &str) -> Option<Vec<Rule>> {
         )]),
         // Each of these paths is about the node that answers.
         SOCKET => Some(vec![
-            paths(
-                "get",
-                &[
-                    "/v1/adoptions/*",
-                    "/v1/backup",
-                    "/v1/gateways",
-                    "/v1/handover",
-                ],
-            ),
+            paths("get", &["/v1/adoptions/*", "/v1/backup", "/v1/gateways"]),
             paths(ALL, &["/v1/gateways/*", "/v1/metrics", "/v1/testnet/*"]),
         ]),
         FEDERATION_ADMIN => Some(vec![objects(&[ALL], ALL, &[ALL]), paths(ALL, &[ALL])]),

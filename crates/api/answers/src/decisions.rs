@@ -11,16 +11,15 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Why {
-    /// Its health now. Nodes up to version 0.6.0 do not say it.
+    /// Its health now.
     #[serde(default)]
     pub health: Option<crate::health::Health>,
     /// The decision that placed the application where it is; absent if there is none yet.
     pub decision: Option<DecisionRecord>,
-    /// What the answering node would decide now. Nodes of version 0.1.0 do not say it.
+    /// What the answering node would decide now.
     #[serde(default)]
     pub now: Option<DecisionRecord>,
-    /// What would make it move, after the words "it moves". Absent at several sites, and at nodes
-    /// up to version 0.5.0.
+    /// What would make it move, after the words "it moves". Absent at several sites.
     #[serde(default)]
     pub moves: Option<String>,
     /// The decision of each slot, if the application runs at several sites.
@@ -85,7 +84,7 @@ pub struct Plan {
     /// What would not work as the user may expect.
     #[serde(default)]
     pub warnings: Vec<String>,
-    /// For each application, what its change costs. Nodes up to version 0.7 leave this out.
+    /// For each application, what its change costs.
     #[serde(default)]
     #[cfg_attr(test, schemars(skip))]
     pub costs: Vec<krake_model::stakes::Costs>,

@@ -10,7 +10,7 @@ use krake_model::{Timestamp, Viewed as _};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-pub use self::applications::{is_at_rest, of_drained, of_mover};
+pub use self::applications::{is_at_rest, of_drained};
 pub(crate) use self::applications::{name_of, of_data, of_staying, of_transfers};
 pub use self::causes::{Resident, diagnose, of_overload};
 pub use self::links::{Relayed, note_on_relays, of_only_relays};

@@ -256,7 +256,7 @@ pub fn of(app: &Value, view: &View) -> Assessment {
     }
 }
 
-/// The health that a node has added to an Application. An older node adds none.
+/// The health that a node has added to an Application, or else that of its status.
 pub fn shown(app: &Value, now: Timestamp) -> Health {
     Health::deserialize(&app["status"]["health"]).unwrap_or_else(|_| of(app, &View::at(now)).health)
 }

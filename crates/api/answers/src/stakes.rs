@@ -3,14 +3,11 @@
 use std::collections::BTreeMap;
 
 use itertools::Itertools as _;
-use krake_model::condition::ConditionType;
+use krake_model::Viewed as _;
 use krake_model::served::{Served, ServedState};
 use krake_model::stakes::{Emptying, Outcome, Stake};
-use krake_model::{Timestamp, Viewed as _};
-use krake_workload::data::{Fate, fate_at};
 use krake_workload::jobs::parts::array_key;
 use krake_workload::list;
-use krake_workload::needs::stays_at_drained_site;
 use serde::Deserialize as _;
 use serde_json::Value;
 
@@ -178,58 +175,6 @@ pub fn unanswered(name: &str, app: &Value) -> Option<Stake> {
     Some(Stake::new(&name, Outcome::Moves, detail))
 }
 
-/// What an Application shows of itself at a site. This replaces the answer of a node up to version
-/// 0.7, which cannot tell what its owner would decide.
-pub fn of_older_node(app: &Value, site: &str, how: Emptying) -> Option<Stake> {
-    let (key, status) = (app.app_view().key(), &app["status"]);
-    let mut copies = list(status, "copies").iter();
-    let own = copies.find(|copy| copy["site"] == site);
-    let pin = &app["spec"]["placement"]["pin"];
-    let time = |text: &Value| Timestamp::deserialize(text).ok();
-    // A pin from before a failover moves nothing.
-    let is_stale = (ConditionType::StartedFromStandby.of(app))
-        .is_some_and(|started| time(&pin["requestedAt"]) < time(&started["lastTransitionTime"]));
-    let is_sent_away = pin["site"]
-        .as_str()
-        .is_some_and(|at| at != site && !is_stale)
-        || app.view().is_deleted();
-    let fate = fate_at(app, site);
-    let (outcome, detail) = match (own, fate) {
-        _ if status["transfer"]["from"] == site && how != Emptying::Force => {
-            (Outcome::Copied, "its volumes are being copied")
-        }
-        (None, _) if status["transfer"]["from"] == site => {
-            (Outcome::StaysBehind, "its volumes are there")
-        }
-        (None, _) if status["standby"]["site"] == site => {
-            match krake_model::loss::looks_lost(app) {
-                true => (Outcome::OnlyStandby, "its data looks lost"),
-                false => (Outcome::StandbyStays, "it gets one if another site fits"),
-            }
-        }
-        (None, _) => return None,
-        (Some(copy), _)
-            if how == Emptying::Drain
-                && copy["role"] == "active"
-                && stays_at_drained_site(app)
-                && !is_sent_away =>
-        {
-            (Outcome::Stays, "its data or its spec keeps it")
-        }
-        (_, Some(Fate::StartsEmpty)) => (Outcome::StartsEmpty, "its volumes stay"),
-        (_, Some(Fate::Waits)) if how == Emptying::Force => {
-            (Outcome::StaysBehind, "its volumes are there")
-        }
-        (_, Some(Fate::Waits)) => (Outcome::Copied, "unless they cannot be copied"),
-        (_, None) => (Outcome::Moves, "it has not moved yet"),
-    };
-    let stake = Stake {
-        has_data: fate.is_some() || own.is_none(),
-        ..Stake::new(&key, outcome, detail)
-    };
-    with_status(stake, app, site, how)
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -261,17 +206,6 @@ mod tests {
             let stake = unanswered("a/web", &json!({"status": {"copies": [copy]}}));
             assert_eq!(stake.is_some(), is_awaited, "{state}");
         }
-    }
-
-    #[test]
-    fn an_old_copy_of_a_pinned_application_does_not_stay() {
-        let outcome = |role: &str, pinned: &str| {
-            let app = json!({"spec": {"placement": {"pin": {"site": pinned, "requestedAt": "1"}}},
-                "status": {"copies": [{"site": "oslo", "role": role}]}});
-            of_older_node(&app, "oslo", Emptying::Drain).map(|one| one.outcome)
-        };
-        assert_eq!(outcome("active", "oslo"), Some(Outcome::Stays));
-        assert_eq!(outcome("deleting", "lund"), Some(Outcome::Moves));
     }
 
     #[test]

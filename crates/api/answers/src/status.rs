@@ -18,15 +18,18 @@ pub struct FederationStatus {
     /// state of all groups yet, or a group has no leader.
     #[serde(default = "just_now")]
     pub catalog_age_seconds: Option<f64>,
-    /// That node's clock. Nodes up to version 0.5.0 tell neither this nor the load.
+    /// That node's clock.
     #[serde(default)]
     pub now: Option<Timestamp>,
     /// The processes that run or wait on its machine, for each core.
     #[serde(default)]
     pub load_per_core: Option<f64>,
-    /// That node's default of `migration.readyTimeout`. Nodes up to version 0.6.0 do not tell it.
+    /// That node's default of `migration.readyTimeout`.
     #[serde(default)]
     pub ready_timeout_seconds: Option<u64>,
+    /// Why that node changes nothing: it waits until the federation has the level that it needs.
+    #[serde(default)]
+    pub pause: Option<String>,
     /// The sites of all members.
     pub sites: Vec<SiteStatus>,
     /// The groups of the catalog.
@@ -89,7 +92,7 @@ pub struct SiteStatus {
     /// Since when the answering node has not heard it. That is never before the node's own start.
     #[serde(default, rename = "silentSince")]
     pub silent_since: Option<Timestamp>,
-    /// Its backends that do not answer its node. Nodes up to version 0.7.0 do not tell them.
+    /// Its backends that do not answer its node.
     #[serde(
         default,
         rename = "silentBackends",

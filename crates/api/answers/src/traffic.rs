@@ -26,7 +26,7 @@ pub struct Traffic {
     pub server_errors: u64,
     /// The newest error, which may be older than the sums.
     pub last_error: Option<TrafficError>,
-    /// The gateways that have not answered, or are too old to count.
+    /// The gateways that have not answered.
     pub unanswered: Vec<String>,
     /// The gateways that have too many applications to count this one by itself.
     pub uncounted: Vec<String>,

@@ -59,10 +59,6 @@ pub struct Namespace<'a> {
     pub unsuitable: &'a [Candidate],
     /// For the kinds of refused custom objects, as `group/version/Kind`: each site that serves one.
     pub serving: &'a [(String, String)],
-    /// Whether Jobs get a note with their site. Nodes below level 4 would send it to the sites.
-    pub notes_sites: bool,
-    /// Whether Jobs get notes about their earlier attempts. The same holds for these below level 5.
-    pub notes_attempts: bool,
     /// Whether each site runs all Jobs.
     pub repeats_jobs: bool,
     /// The digests of the Jobs and Pods whose end the owner has recorded.
@@ -121,10 +117,10 @@ pub fn reflect(namespace: Namespace<'_>, now: Timestamp) -> Changes {
                 ingresses::show(&mut object, &seen, namespace);
             }
             ends::show(&mut object, stored, &seen, namespace, now);
-            if namespace.notes_sites && kind(stored) == "Job" {
+            if kind(stored) == "Job" {
                 jobs::show_absent(&mut object, &seen, now);
             }
-            if namespace.notes_sites && (kind(stored) == "Job" || Placed::of(stored).is_some()) {
+            if kind(stored) == "Job" || Placed::of(stored).is_some() {
                 jobs::show_site(&mut object, stored, namespace);
                 invalid::fail(&mut object, namespace, now);
             }
@@ -143,8 +139,6 @@ pub fn reflect(namespace: Namespace<'_>, now: Timestamp) -> Changes {
         }
         if kind(stored) == "Job" {
             attempts::keep_indexes(&mut object, stored, namespace);
-        }
-        if kind(stored) == "Job" && namespace.notes_attempts {
             attempts::note_site(&mut object);
             let due = keep_deadline(&mut object, now);
             changes.again = changes.again.into_iter().chain(due).min();

@@ -85,7 +85,7 @@ struct Terms {
     version: u64,
     /// By their hashes.
     tokens: BTreeMap<String, Token>,
-    /// The tokens that were revoked since the last removal. Version 0.6.0 drops this field.
+    /// The tokens that were revoked since the last removal. A stored seal may lack them.
     #[serde(default)]
     revoked: Option<Revoked>,
     /// The keys of the namespace, for each holder and for the recovery key.

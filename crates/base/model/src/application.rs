@@ -580,7 +580,7 @@ pub struct CopyStatus {
     /// An explanation if the state is not `Ready`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
-    /// The kind of trouble that `message` describes. Older owners leave it out.
+    /// The kind of trouble that `message` describes. A stored status may lack it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(skip)]
     pub cause: Option<Cause>,
@@ -588,7 +588,7 @@ pub struct CopyStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(skip)]
     pub warnings: Vec<Warning>,
-    /// Whether clients reach its published Services. Older sites and owners leave it out.
+    /// Whether clients reach its published Services.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(skip)]
     pub served: Vec<Served>,
@@ -612,12 +612,12 @@ impl CopyStatus {
         first.and_then(|text| text.parse().ok()).unwrap_or(0)
     }
 
-    /// The cause, also in the status of an older owner.
+    /// The cause, also in a stored status that has only the text.
     pub fn known_cause(&self) -> Option<Cause> {
         self.cause.or_else(|| legacy::read(self.message.as_ref()?))
     }
 
-    /// The warnings, also in the status of an older owner.
+    /// The warnings, also in a stored status that has only the text.
     pub fn known_warnings(&self) -> Vec<Warning> {
         match self.message.as_ref().filter(|_| self.cause.is_none()) {
             Some(text) if self.warnings.is_empty() => Vec::from_iter(legacy::read(text)),

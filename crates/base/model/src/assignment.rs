@@ -306,7 +306,7 @@ pub struct CopyReport {
     /// The kind of trouble that `message` describes. Decisions use this, and never the text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<Cause>,
-    /// All its warnings. Older owners see only the one in `message`.
+    /// All its warnings.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<Warning>,
     /// Whether clients reach its published Services.

@@ -52,7 +52,7 @@ pub enum WarningKind {
 }
 
 impl Warning {
-    /// A warning whose message begins as older owners expect it.
+    /// A warning with the fixed beginning of its message.
     pub fn new(kind: WarningKind, detail: &str) -> Self {
         let known = legacy::WARNINGS.iter().find(|(own, _)| *own == kind);
         let message = format!("{}{detail}", known.map_or("", |(_, prefix)| prefix));

@@ -114,7 +114,7 @@ pub struct DecisionRecord {
     pub previous: Option<Target>,
     /// One sentence that explains the result to people.
     pub reason: String,
-    /// The kind of that reason. Older owners leave it out.
+    /// The kind of that reason. A stored record may lack it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(skip)]
     pub basis: Option<Basis>,
@@ -162,7 +162,7 @@ impl DecisionRecord {
         (best.target != chosen.target).then_some(&best.target)
     }
 
-    /// The basis, also in the record of an older owner.
+    /// The basis, also in a stored record that has only the text.
     pub fn known_basis(&self) -> Basis {
         let basis = self.basis.or_else(|| crate::legacy::read(&self.reason));
         basis.unwrap_or(Basis::Merit)

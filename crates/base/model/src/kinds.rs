@@ -13,10 +13,6 @@ pub const RBAC: &str = "rbac.authorization.k8s.io";
 pub const EXTENSIONS: &str = "apiextensions.k8s.io";
 /// The plural of the kind CustomResourceDefinition.
 pub const CRDS: &str = "customresourcedefinitions";
-/// The format of metrics as objects, and of site reports that say where each value comes from.
-pub const FORMAT_METRICS: &str = "metrics";
-/// The format of users, roles, quotas and audit records, and of tunnels to the pods of a site.
-pub const FORMAT_ACCESS: &str = "access";
 
 /// Where the objects of a kind are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,15 +56,14 @@ pub struct Descriptor {
     pub reader: Holder,
     /// The role that writes them, as far as the API allows that.
     pub writer: Holder,
-    /// The format that all members must read before clients write such objects.
-    pub format: Option<&'static str>,
+    /// Whether it is about users, their permissions or their quotas.
+    pub is_for_access: bool,
 }
 
 const fn kind(
     (group, plural): (&'static str, &'static str),
     storage: Storage,
     (reader, writer): (Holder, Holder),
-    format: Option<&'static str>,
 ) -> Descriptor {
     Descriptor {
         group,
@@ -76,7 +71,14 @@ const fn kind(
         storage,
         reader,
         writer,
-        format,
+        is_for_access: false,
+    }
+}
+
+const fn access(kind: Descriptor) -> Descriptor {
+    Descriptor {
+        is_for_access: true,
+        ..kind
     }
 }
 
@@ -91,7 +93,7 @@ pub static KINDS: LazyLock<Vec<Descriptor>> = LazyLock::new(|| {
             (_, true) => (Holder::View, Holder::Edit),
             (_, false) => (Holder::View, Holder::FederationAdmin),
         };
-        kind((one.group, one.plural), Storage::Plain, holders, None)
+        kind((one.group, one.plural), Storage::Plain, holders)
     });
     OWN.into_iter().chain(plain).collect()
 });
@@ -101,27 +103,26 @@ pub static KINDS: LazyLock<Vec<Descriptor>> = LazyLock::new(|| {
 const OWN: [Descriptor; 19] = {
     use Holder::{Admin, Basic, Edit, FederationAdmin as Top, View};
     use Storage::{Application, Federation, Rights};
-    let (metrics, access) = (Some(FORMAT_METRICS), Some(FORMAT_ACCESS));
     [
-        kind((KRAKE, "applications"),       Application, (View, Edit),   None),
-        kind((KRAKE, "placements"),         Application, (View, Top),    None),
-        kind((KRAKE, "events"),             Application, (View, Top),    None),
-        kind((KRAKE, "volumes"),            Application, (View, Edit),   None),
-        kind((KRAKE, "sites"),              Federation,  (Basic, Top),   None),
-        kind((KRAKE, "nodes"),              Federation,  (Basic, Top),   None),
-        kind((KRAKE, "metrics"),            Federation,  (Basic, Top),   metrics),
-        kind((KRAKE, "placementdefaults"),  Federation,  (Basic, Top),   metrics),
-        kind((KRAKE, "users"),              Federation,  (Top, Top),     access),
-        kind((KRAKE, "issuers"),            Federation,  (Top, Top),     access),
-        kind(("", "events"),                Application, (View, Top),    None),
-        kind((EVENTS, "events"),            Application, (View, Top),    None),
-        kind(("", "namespaces"),            Federation,  (Top, Top),     None),
-        kind(("", "resourcequotas"),        Rights,      (View, Top),    access),
-        kind((RBAC, "roles"),               Rights,      (Admin, Admin), access),
-        kind((RBAC, "rolebindings"),        Rights,      (Admin, Admin), access),
-        kind((RBAC, "clusterroles"),        Federation,  (Top, Top),     access),
-        kind((RBAC, "clusterrolebindings"), Federation,  (Top, Top),     access),
-        kind((EXTENSIONS, CRDS),            Federation,  (Basic, Top),   None),
+        kind((KRAKE, "applications"),       Application, (View, Edit)),
+        kind((KRAKE, "placements"),         Application, (View, Top)),
+        kind((KRAKE, "events"),             Application, (View, Top)),
+        kind((KRAKE, "volumes"),            Application, (View, Edit)),
+        kind((KRAKE, "sites"),              Federation,  (Basic, Top)),
+        kind((KRAKE, "nodes"),              Federation,  (Basic, Top)),
+        kind((KRAKE, "metrics"),            Federation,  (Basic, Top)),
+        kind((KRAKE, "placementdefaults"),  Federation,  (Basic, Top)),
+        access(kind((KRAKE, "users"),              Federation,  (Top, Top))),
+        access(kind((KRAKE, "issuers"),            Federation,  (Top, Top))),
+        kind(("", "events"),                Application, (View, Top)),
+        kind((EVENTS, "events"),            Application, (View, Top)),
+        kind(("", "namespaces"),            Federation,  (Top, Top)),
+        access(kind(("", "resourcequotas"),        Rights,      (View, Top))),
+        access(kind((RBAC, "roles"),               Rights,      (Admin, Admin))),
+        access(kind((RBAC, "rolebindings"),        Rights,      (Admin, Admin))),
+        access(kind((RBAC, "clusterroles"),        Federation,  (Top, Top))),
+        access(kind((RBAC, "clusterrolebindings"), Federation,  (Top, Top))),
+        kind((EXTENSIONS, CRDS),            Federation,  (Basic, Top)),
     ]
 };
 

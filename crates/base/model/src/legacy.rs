@@ -1,7 +1,7 @@
 //! The only code that derives a value from one of Krake's own sentences.
 //!
-//! Nodes up to 0.6.0 send and store some reasons only as text, and parse the same texts from newer
-//! nodes. The wording here therefore must not change. A new reason gets a typed field instead.
+//! Stored records have some reasons only as text, and the last release parses such texts. The
+//! wording here therefore must not change. A new reason gets a typed field instead.
 
 use crate::cause::WarningKind::{self, JobsFailing, NotChecked, RoleRefused};
 use crate::cause::{Cause, Warning};
@@ -59,7 +59,7 @@ impl FromText<'_> for Cause {
     }
 }
 
-/// The beginning of the message of each warning that older nodes know.
+/// The beginning of the message of each warning that a stored status may have only as text.
 pub(crate) const WARNINGS: [(WarningKind, &str); 3] = [
     (RoleRefused, "it runs without refused rights: "),
     (JobsFailing, "the newest run fails: "),

@@ -20,6 +20,8 @@ const JOIN_DOMAIN: &[u8] = b"krake-join-v1";
 const INVITATION_BYTES_MAX: usize = 4096;
 /// The prefix of every token, by which people and secret scanners recognise one.
 pub const TOKEN_PREFIX: &str = "krake1-";
+/// The highest level of a federation that this version knows.
+pub const NEWEST_LEVEL: u32 = 6;
 
 /// Splits a signature into halves, because serde supports arrays of at most 32 elements.
 pub(crate) fn halves(signature: &[u8; 64]) -> [[u8; 32]; 2] {

@@ -1,7 +1,7 @@
 //! Where the data of a volume comes from, and what has happened to it.
 //!
-//! The site stores this with the volume, so it outlasts a restore of the catalog. A volume that a
-//! node up to version 0.7 has created has no origin, and every rule must do without one.
+//! The site stores this with the volume, so it outlasts a restore of the catalog. A stored volume
+//! may have no origin, and every rule must do without one.
 
 use std::collections::{BTreeMap, BTreeSet};
 

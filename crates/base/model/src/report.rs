@@ -14,25 +14,13 @@ use crate::time::Timestamp;
 
 /// The version byte of a report, on the wire and on disk.
 const REPORT_VERSION: u8 = 8;
-/// The previous version. It lacks the last field, `forecasts`. A report without forecasts is still
-/// written in it, because nodes of earlier versions read no other.
-const REPORT_VERSION_7: u8 = 7;
-/// The version before. It also lacks `silences`, and is written if there are none.
-const REPORT_VERSION_6: u8 = 6;
-/// The version before. It also lacks `readings`, and is written if there are none.
-const REPORT_VERSION_5: u8 = 5;
-/// The version before. It also lacks `prices`, and is written if there are none.
-const REPORT_VERSION_4: u8 = 4;
-/// The version before. It also lacks `rooms`, and is written if there are none.
-const REPORT_VERSION_3: u8 = 3;
-/// The version before that one. It also lacks `read_only`.
-const REPORT_VERSION_2: u8 = 2;
+/// The lowest version that the last release writes. It leaves out the last collections if they are
+/// empty, and lowers the version by one for each.
+const REPORT_VERSION_MIN: u8 = 3;
 /// An empty `rooms`, `prices`, `readings`, `silences` or `forecasts` as it is encoded.
 const NONE: [u8; 8] = [0; 8];
 /// The largest number of metrics of a site, those of single backends included.
 pub const METRICS_MAX: usize = 66;
-/// The same for nodes that do not read the format `report/66-metrics`.
-pub const METRICS_MAX_OF_ALL: usize = 64;
 /// The largest number of forecasts in a report. Each takes about 220 bytes.
 pub const FORECASTS_MAX: usize = 8;
 /// The largest size of an encoded report.
@@ -212,7 +200,7 @@ impl SignedReport {
         federation: &FederationId,
         sign: impl FnOnce(&[u8]) -> [u8; 64],
     ) -> Result<Self, CodecError> {
-        let payload = report.encode()?;
+        let payload = codec::encode(REPORT_VERSION, report)?;
         let signature = sign(&signed_bytes(federation, &payload));
         Ok(Self {
             payload,
@@ -239,32 +227,13 @@ impl SignedReport {
 }
 
 impl SiteReport {
-    fn encode(&self) -> Result<Vec<u8>, CodecError> {
-        let newer = [
-            (REPORT_VERSION, self.forecasts.is_empty()),
-            (REPORT_VERSION_7, self.silences.is_empty()),
-            (REPORT_VERSION_6, self.readings.is_empty()),
-            (REPORT_VERSION_5, self.prices.is_empty()),
-            (REPORT_VERSION_4, self.rooms.is_empty()),
-            (REPORT_VERSION_3, false),
-        ];
-        let missing = newer.iter().take_while(|(_, is_empty)| *is_empty).count();
-        let version = newer[missing].0;
-        let mut bytes = codec::encode(version, self)?;
-        bytes.truncate(bytes.len() - missing * NONE.len());
-        Ok(bytes)
-    }
-
     fn decode(payload: &[u8]) -> Result<Self, CodecError> {
-        let [version @ REPORT_VERSION_2..REPORT_VERSION, rest @ ..] = payload else {
+        let [version @ REPORT_VERSION_MIN..REPORT_VERSION, rest @ ..] = payload else {
             return codec::decode(REPORT_VERSION, payload, REPORT_BYTES_MAX);
         };
         let mut whole = [&[REPORT_VERSION], rest].concat();
-        if *version == REPORT_VERSION_2 {
-            whole.push(u8::from(false));
-        }
         // Each later version has one more collection.
-        for _ in REPORT_VERSION_3.max(*version)..REPORT_VERSION {
+        for _ in *version..REPORT_VERSION {
             whole.extend(NONE);
         }
         codec::decode(REPORT_VERSION, &whole, REPORT_BYTES_MAX)
@@ -362,28 +331,22 @@ mod tests {
     );
 
     #[test]
-    fn the_format_is_fixed_and_reports_of_the_versions_before_are_read() {
+    fn the_format_is_fixed() {
         let report = SiteReport {
             node: NodeId::from_bytes([7; 32]),
             ..report(&SigningKey::from_bytes(&[1; 32]))
         };
-        let encoded = report.encode().unwrap();
-        assert_eq!(hex::encode(&encoded), format!("03{STORED}01"));
+        let encoded = codec::encode(REPORT_VERSION, &report).unwrap();
+        let empty = hex::encode(NONE).repeat(5);
+        assert_eq!(hex::encode(&encoded), format!("08{STORED}01{empty}"));
         assert_eq!(SiteReport::decode(&encoded).unwrap(), report);
-        let before = hex::decode(format!("02{STORED}")).unwrap();
-        let read = SiteReport::decode(&before).unwrap();
-        assert_eq!(
-            read,
-            SiteReport {
-                read_only: false,
-                ..report
-            }
-        );
+        let short = hex::decode(format!("03{STORED}01")).unwrap();
+        assert_eq!(SiteReport::decode(&short).unwrap(), report);
         assert!(SiteReport::decode(&encoded[..encoded.len() - 1]).is_err());
     }
 
     #[test]
-    fn only_a_report_with_newer_fields_has_a_newer_version() {
+    fn each_short_form_of_the_last_release_is_read() {
         let room = RoomReport {
             largest: Resources {
                 cpu_millis: 1,
@@ -397,12 +360,11 @@ mod tests {
             rooms: BTreeMap::from([("b".to_owned(), Arc::new(room))]),
             ..report(&SigningKey::from_bytes(&[1; 32]))
         };
-        let encoded = report.encode().unwrap();
         let rooms = concat!(
             "010000000000000001000000000000006201000000000000000200000000000000030000000000000001",
             "000000000000000900000000000000612e6f72672f6770750400000000000000"
         );
-        assert_eq!(hex::encode(&encoded), format!("04{STORED}01{rooms}"));
+        let encoded = hex::decode(format!("04{STORED}01{rooms}")).unwrap();
         assert_eq!(SiteReport::decode(&encoded).unwrap(), report);
 
         let price = Price {
@@ -417,13 +379,12 @@ mod tests {
             prices: BTreeMap::from([("b".to_owned(), Arc::new(vec![price]))]),
             ..report
         };
-        let encoded = report.encode().unwrap();
         let prices = concat!(
             "01000000000000000100000000000000620100000000000000010000000000000002000000000000000300",
             "0000000000000001000000000000e03f"
         );
         let whole = format!("05{STORED}01{rooms}{prices}");
-        assert_eq!(hex::encode(&encoded), whole);
+        let encoded = hex::decode(whole).unwrap();
         assert_eq!(SiteReport::decode(&encoded).unwrap(), report);
         assert!(report.check_bounds().is_ok());
 
@@ -436,23 +397,21 @@ mod tests {
             readings: BTreeMap::from([("carbon".to_owned(), reading)]),
             ..report.clone()
         };
-        let encoded = with_reading.encode().unwrap();
         let readings = concat!(
             "01000000000000000600000000000000636172626f6e0105000000000000000100000000000000700000",
             "000000000000"
         );
         let whole = format!("06{STORED}01{rooms}{prices}{readings}");
-        assert_eq!(hex::encode(&encoded), whole);
+        let encoded = hex::decode(whole).unwrap();
         assert_eq!(SiteReport::decode(&encoded).unwrap(), with_reading);
 
         let with_silence = SiteReport {
             silences: BTreeMap::from([("b".to_owned(), 9)]),
             ..with_reading
         };
-        let encoded = with_silence.encode().unwrap();
         let silences = "01000000000000000100000000000000620900000000000000";
         let whole = format!("07{STORED}01{rooms}{prices}{readings}{silences}");
-        assert_eq!(hex::encode(&encoded), whole);
+        let encoded = hex::decode(whole).unwrap();
         assert_eq!(SiteReport::decode(&encoded).unwrap(), with_silence);
 
         let forecast = Forecast {
@@ -465,11 +424,10 @@ mod tests {
             forecasts: BTreeMap::from([("c".to_owned(), forecast)]),
             ..with_silence
         };
-        let encoded = with_forecast.encode().unwrap();
         let forecasts =
             "010000000000000001000000000000006303000000000000000400000001000000000000000000803f01";
         let whole = format!("08{STORED}01{rooms}{prices}{readings}{silences}{forecasts}");
-        assert_eq!(hex::encode(&encoded), whole);
+        let encoded = hex::decode(whole).unwrap();
         assert_eq!(SiteReport::decode(&encoded).unwrap(), with_forecast);
         assert!(with_forecast.check_bounds().is_ok());
         with_forecast.forecasts.get_mut("c").unwrap().values[0] = f32::NAN;
@@ -537,9 +495,12 @@ mod tests {
             "38cf9ca78684d9f29f7132ee2225c084166d61b8217fc74ecb5393d8fd234385086a7358eff26e181ab0",
             "1f51adb8daaacda41a7d4c26ccb45f8be300d57a2604"
         );
-        assert_eq!(hex::encode(&signed.payload), payload);
-        assert_eq!(hex::encode(signed.signature.concat()), signature);
         assert_eq!(signed.open(&federation).unwrap(), report);
+        let released = SignedReport {
+            payload: hex::decode(payload).unwrap(),
+            signature: crate::member::halves(&hex::decode(signature).unwrap().try_into().unwrap()),
+        };
+        assert_eq!(released.open(&federation).unwrap(), report);
     }
 
     #[test]

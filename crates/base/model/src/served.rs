@@ -45,7 +45,7 @@ impl fmt::Display for Served {
         let state = match self.state {
             ServedState::Connected => "is served",
             ServedState::Untried => "has not been tried by the gateway yet",
-            ServedState::Unknown => "is not checked, because the gateway is too old",
+            ServedState::Unknown => "is not checked",
             ServedState::Idle => "has no pods, because its workload is scaled to zero or removed",
             ServedState::NoReadyPod => "has no ready pod",
             ServedState::NoSelectedPod => "has no pod, because the selector matches none",

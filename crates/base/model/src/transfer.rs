@@ -294,9 +294,6 @@ pub struct TransferReport {
     /// From the sending site: why its data has not proven itself. It is unknown without `volumes`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub doubt: Option<Doubt>,
-    /// From the sending site: whether a mover is too old to notice that.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_unguarded: bool,
     /// From the sending site: the least time between two snapshots, if its storage limits them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub spacing_millis: Option<u64>,
@@ -376,7 +373,7 @@ pub struct Setback {
     pub message: String,
     /// Whether the application was down for it. This generation then does not try that site again.
     pub was_stopped: bool,
-    /// Whether its user or its policy no longer asked for it. Older owners leave this out.
+    /// Whether its user or its policy no longer asked for it. A stored record may lack this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_cancelled: bool,
 }
@@ -446,7 +443,4 @@ pub struct StandbyStatus {
     /// Why it has no successor, although its site may not hold it any more.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub no_successor: Option<String>,
-    /// Whether the image of the sending mover is too old to notice an emptied volume.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_unguarded: bool,
 }

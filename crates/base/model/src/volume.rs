@@ -91,7 +91,7 @@ pub struct Keeping {
     /// Whether it can get an end. Nodes up to version 0.8 only note the end itself.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_expire: bool,
-    /// Whether its writes exist elsewhere. Nodes up to version 0.6 do not note that.
+    /// Whether its writes exist elsewhere. A stored volume may lack that note.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub writes: Option<Writes>,
     /// Whether its reason was [`KeptReason::Removed`] before the application moved.

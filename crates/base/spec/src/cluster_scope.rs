@@ -45,8 +45,7 @@ const CLUSTER_SCOPED: [(&str, &str); 24] = [
     ("storage.k8s.io", "StorageClass"),
 ];
 
-/// The manifests of kinds that belong to the whole cluster, as errors. Nodes of earlier versions
-/// refuse such a spec, so it can be used only when all members read it.
+/// The manifests of kinds that belong to the whole cluster, as errors.
 pub fn cluster_kinds(spec: &ApplicationSpec) -> Vec<FieldError> {
     let manifests = spec.source.manifests.iter().enumerate();
     let errors = manifests.filter_map(|(index, manifest)| {

@@ -11,7 +11,7 @@ use krake_model::transfer::DataMigration;
 use serde_json::Value;
 
 use crate::jobs::{JobKind, JobView, has_end};
-use crate::needs::{has_data, kind_of};
+use crate::needs::kind_of;
 use crate::pods::spec_in;
 use crate::shipped::is_shipped;
 use crate::{is_custom, list, machines, title};
@@ -36,34 +36,6 @@ pub struct Claims {
     pub custom: BTreeSet<String>,
     /// The virtual machines and stacks whose disks are data, as `Kind/name`.
     pub machines: BTreeSet<String>,
-}
-
-/// What happens to an application when the site that has its data leaves the federation.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fate {
-    /// Unless its volumes are copied to another site, it runs nowhere until its user abandons the
-    /// data, or the site joins again.
-    Waits,
-    /// Its spec lets it start at another site with empty volumes.
-    StartsEmpty,
-}
-
-/// What happens to an Application when `site` leaves. `None` if it has no data there.
-pub fn fate_at(app: &Value, site: &str) -> Option<Fate> {
-    let is_there = |copy: &Value| copy["site"] == site && copy["role"] != "deleting";
-    if !list(&app["status"], "copies").iter().any(is_there) || !has_data(app) {
-        return None;
-    }
-    let migrates = app.app_view().migrates().unwrap_or_default();
-    let mode = app.app_view().failover_mode().unwrap_or_default();
-    let claims = Claims::of(app.manifests());
-    let starts_empty =
-        allows_empty_volumes(migrates, mode) && claims.machines.is_empty() && !guards_data(app);
-    Some(if starts_empty {
-        Fate::StartsEmpty
-    } else {
-        Fate::Waits
-    })
 }
 
 /// Whether the volumes of an Application follow it by themselves.
@@ -247,37 +219,6 @@ mod tests {
             ("shared", "", false),
         ] {
             assert_eq!(claims.creates(claim, source), is_created, "{claim}");
-        }
-    }
-
-    #[test]
-    fn an_application_waits_for_its_data_unless_its_spec_allows_empty_volumes() {
-        for (spec, fate) in [
-            (json!({}), Fate::Waits),
-            (json!({"migration": {"enabled": false}}), Fate::Waits),
-            (json!({"failover": {"mode": "never"}}), Fate::Waits),
-            (json!({"migration": {"enabled": true}}), Fate::StartsEmpty),
-            (json!({"failover": {"mode": "prompt"}}), Fate::StartsEmpty),
-            (json!({"failover": {"mode": "exclusive"}}), Fate::Waits),
-            (
-                json!({"failover": {"mode": "exclusive"}, "migration": {"enabled": true}}),
-                Fate::StartsEmpty,
-            ),
-            (
-                json!({"failover": {"mode": "exclusive"}, "standby": {}}),
-                Fate::Waits,
-            ),
-            (
-                json!({"failover": {"mode": "exclusive"}, "migration": {"data": "copy"}}),
-                Fate::Waits,
-            ),
-        ] {
-            let copies = json!([{"site": "oslo", "role": "active"}]);
-            let mut app = json!({"spec": spec, "status": {"copies": copies}});
-            assert_eq!(fate_at(&app, "oslo"), None);
-            app["status"]["claims"] = json!(["data"]);
-            assert_eq!(fate_at(&app, "oslo"), Some(fate), "{app}");
-            assert_eq!(fate_at(&app, "lund"), None);
         }
     }
 

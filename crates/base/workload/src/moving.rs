@@ -63,7 +63,8 @@ impl Moving {
             holdable: titles(rollouts::is_holdable),
             vetoes: manifests.iter().filter_map(veto).collect(),
             is_ordered: manifests.iter().any(is_ordered),
-            serves: (manifests.iter()).any(|one| keeps_running(one) || is_machine(one)),
+            serves: (manifests.iter())
+                .any(|manifest| keeps_running(manifest) || is_machine(manifest)),
         }
     }
 }

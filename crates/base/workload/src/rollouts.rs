@@ -69,7 +69,10 @@ pub fn read(live: &Value, owned: &Owned) -> HeldRollout {
         "StatefulSet" => (has_older_pods(live), of_stateful_set(live, owned)),
         "Deployment" | "DaemonSet" => {
             let template = rolled_out(owned);
-            (has_older_pods(live), template.map(|one| vec![(one, None)]))
+            (
+                has_older_pods(live),
+                template.map(|template| vec![(template, None)]),
+            )
         }
         _ => (owned.pods.iter().any(|pod| differs_from(pod, own)), None),
     };
@@ -143,7 +146,7 @@ fn of_stateful_set<'a>(live: &'a Value, owned: &'a Owned) -> Option<Vec<(&'a Val
     let (current, update) = (revision("currentRevision")?, revision("updateRevision")?);
     let template = |name: &str| {
         let mut revisions = owned.revisions.iter();
-        let earlier = revisions.find(|one| one.view().name() == name);
+        let earlier = revisions.find(|revision| revision.view().name() == name);
         (name == update)
             .then_some(&live["spec"]["template"])
             .or(earlier.map(template_in))
@@ -199,7 +202,7 @@ pub fn steps(manifest: &Value, rollout: &HeldRollout) -> Vec<(Value, Option<u64>
         let mut earlier = manifest.clone();
         if !is_present(step) {
             let template = rollout.templates.get(step.template);
-            earlier["spec"]["template"] = template.filter(|one| one.is_object())?.clone();
+            earlier["spec"]["template"] = template.filter(|template| template.is_object())?.clone();
             rename_site(&mut earlier, manifest);
         }
         Some((earlier, step.pods))

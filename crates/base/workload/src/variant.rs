@@ -42,7 +42,7 @@ pub fn source_digest(manifest: &Value) -> String {
 /// The manifests without the objects that have these digests in their application.
 pub fn without_ended(manifests: &[Value], ended: &BTreeSet<String>) -> Vec<Value> {
     let is_open =
-        |one: &&Value| ended.is_empty() || !may_end(one) || !ended.contains(&source_digest(one));
+        |work: &&Value| ended.is_empty() || !may_end(work) || !ended.contains(&source_digest(work));
     manifests.iter().filter(is_open).cloned().collect()
 }
 
@@ -93,7 +93,10 @@ pub(crate) fn rename_site(manifest: &mut Value, own: &Value) {
         let variables = containers
             .flatten()
             .filter_map(|container| container.get_mut("env")?.as_array_mut());
-        for variable in variables.flatten().filter(|one| one["name"] == SITE) {
+        for variable in variables
+            .flatten()
+            .filter(|variable| variable["name"] == SITE)
+        {
             variable.clone_from(named);
         }
     }

@@ -18,31 +18,20 @@ pub async fn local(session: &Session, path: &str) -> Result<Vec<Value>, ClientEr
     })
 }
 
-/// All applications. A site's operator, who may not list all, gets those at `sites`.
+/// All applications. A site's operator, who may not list all, gets those that have a copy, a
+/// standby or data at `sites`.
 pub async fn around(session: &Session, sites: &[&str]) -> Result<Vec<Value>, ClientError> {
     let path = with_query(&Resource::applications().collection(None), WITH_JOBS);
     match local(session, &path).await {
         Err(error) if error.is_forbidden() && !sites.is_empty() => {}
         all => return all,
     }
-    at_sites(sites, async |path| local(session, &path).await).await
-}
-
-/// The applications that have a copy, a standby or data at `sites`. `list` reads a collection.
-pub async fn at_sites(
-    sites: &[&str],
-    list: impl AsyncFn(String) -> Result<Vec<Value>, ClientError>,
-) -> Result<Vec<Value>, ClientError> {
     let path = Resource::applications().collection(None);
     let mut apps = std::collections::BTreeMap::new();
     for site in sites {
-        for (index, field) in FIELDS_OF_SITE.iter().enumerate() {
+        for field in FIELDS_OF_SITE {
             let path = format!("{path}?fieldSelector={field}%3D{}", encode(site));
-            let there = match list(path).await {
-                // An older node knows only the first field.
-                Err(error) if error.is_forbidden() && index > 0 => continue,
-                there => there?,
-            };
+            let there = local(session, &path).await?;
             apps.extend(there.into_iter().map(|app| (app.app_view().key(), app)));
         }
     }

@@ -46,14 +46,6 @@ pub async fn run(session: &Session, arguments: &DeleteArgs) -> Outcome {
         );
         return Err(Report::new(Exit::Usage, "usage", text).into());
     }
-    if arguments.keep_volumes {
-        // An older node would accept the annotation, and delete the volumes.
-        kinds::find(&session.client.resources().await?, "volumes").map_err(|_| {
-            let text = "this node is too old to keep volumes, so nothing was deleted";
-            Report::new(Exit::Failed, "too-old", text)
-                .help("upgrade every node, then run `krakectl upgrade finish`")
-        })?;
-    }
     let dry_run = matches!(arguments.dry_run, Some(DryRun::Server | DryRun::Client));
     let how = Deletion {
         force: arguments.force,

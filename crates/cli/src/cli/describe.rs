@@ -303,7 +303,7 @@ async fn events(
     Ok(session.client.list(&path, false).await?.items)
 }
 
-/// The traffic of an Application. `None` after any failure: older nodes do not have the route.
+/// The traffic of an Application. `None` after any failure, which must not hide the rest.
 async fn traffic(session: &Session, object: &Value, consistency: Consistency) -> Option<Traffic> {
     if object["kind"] != "Application" || object["apiVersion"] != "krake.dev/v1" {
         return None;

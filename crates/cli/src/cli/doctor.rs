@@ -4,8 +4,8 @@ use std::fmt::Write as _;
 
 use krake_access::roles::SITE_OPERATOR;
 use krake_answers::doctor::{
-    APPLICATIONS_MAX, Finding, Resident, diagnose, of_backends, of_drained, of_mover, of_overload,
-    of_peers, of_refusal, worst,
+    APPLICATIONS_MAX, Finding, Resident, diagnose, of_backends, of_drained, of_overload, of_peers,
+    of_refusal, worst,
 };
 use krake_answers::health::{self, View};
 use krake_answers::transfers::facts;
@@ -47,7 +47,6 @@ pub async fn run(session: &Session, arguments: &TableOutput) -> Outcome {
     if of_apps.len() > APPLICATIONS_MAX {
         notes.push(format!("applications have {} problems, and only the worst are named: `krakectl get apps -A` shows the health of each", of_apps.len()));
     }
-    warnings.extend(apps.iter().filter_map(of_mover).take(APPLICATIONS_MAX));
 
     notes.extend(apps.iter().flat_map(on_transfers).take(APPLICATIONS_MAX));
     let residents = Vec::from_iter(
@@ -77,8 +76,7 @@ pub async fn run(session: &Session, arguments: &TableOutput) -> Outcome {
     }
 }
 
-/// What the answering node finds out itself: clocks, addresses and its certificate. Older nodes
-/// check none of these.
+/// What the answering node finds out itself: clocks, addresses and its certificate.
 async fn checks(session: &Session) -> Outcome<Checks> {
     match session.client.send(&Request::get("/v1/checks")).await {
         Ok(answer) => Ok(answer.json()?),

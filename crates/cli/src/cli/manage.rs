@@ -64,7 +64,6 @@ pub async fn site(session: &Session, command: &SiteCommand) -> Outcome {
         if is_kept {
             session.client.call_off_leaving(name).await?;
         }
-        // Only changed fields are sent: an older node does not know all of them.
         let changes: Map<String, Value> = wanted
             .iter()
             .filter(|(field, value)| (site["spec"][*field] == true) != *value)

@@ -5,8 +5,7 @@ use http::Method;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::exit::Exit;
-use super::report::{Outcome, Report};
+use super::report::Outcome;
 use super::session::Session;
 use crate::client::Request;
 
@@ -51,14 +50,7 @@ pub async fn run(session: &Session, command: &OperatorsCommand) -> Outcome {
     let limited = matches!(command, OperatorsCommand::Limit);
     let body = json!({"limited": limited}).to_string();
     let request = Request::write(Method::POST, "/v1/operators", "application/json", body);
-    let Changed { mut administrators } = match client.send(&request.repeatable()).await {
-        Err(error) if error.is_not_found() => {
-            let text = "the node that answers runs an older krake-node";
-            let report = Report::new(Exit::Conflict, "level", text);
-            return Err(report.help("upgrade every node first").into());
-        }
-        answer => answer?.json()?,
-    };
+    let Changed { mut administrators } = client.send(&request.repeatable()).await?.json()?;
     session.ui.out(state(limited))?;
     if limited {
         administrators.push("the admin token".to_owned());

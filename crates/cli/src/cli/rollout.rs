@@ -271,11 +271,6 @@ async fn undo(session: &Session, target: &Target, number: u64, dry_run: bool) ->
     let app = AppKey::new(&target.namespace, &target.name);
     match client.undo(&app, number, before).await {
         Ok(()) => {}
-        // An older node has only the history at that path.
-        Err(error) if error.refusal().is_some_and(|refusal| refusal.code == 405) => {
-            client.merge(&path, &patches.change).await?;
-            client.merge(&path, &patches.managers).await?;
-        }
         // An earlier attempt may have taken effect, and its node may have stopped halfway.
         Err(error) if error.is_not_found() || matches!(error, ClientError::Overtaken) => {
             if !revisions(session, target).await?.1.is_at(revision) {

@@ -330,17 +330,6 @@ pub async fn run(session: &Session, arguments: &ReportArgs) -> Outcome {
         );
         report::Report::new(Exit::Failed, "runtime", text)
     })?;
-    if !report.waits_for.is_empty() {
-        let sites = report.waits_for.join(", ");
-        let note = format!(
-            "No site stores accounts until these nodes have started with version 0.5.0 or later: {sites}"
-        );
-        session.ui.note(&note);
-    }
-    if answer["total"]["coreHours"].is_null() {
-        let note = "This node is too old to count core-hours, GiB-hours and GPU-hours: ask an upgraded one.";
-        session.ui.note(note);
-    }
     match arguments.output {
         Output::Json => session.ui.out(&Format::Json.print(&answer)),
         Output::Csv => {

@@ -277,13 +277,7 @@ async fn found(
         }
         (None, false) => ui.note("This run prints no recovery key."),
     }
-    match sent {
-        Err(error) if error.is_not_found() => {
-            let text = "the node that answers runs an older krake-node: upgrade every node first";
-            return Err(Report::new(Exit::Conflict, "level", text).into());
-        }
-        sent => sent?,
-    }
+    sent?;
     let seal = seal_at(&client, namespace).await?;
     if seal.id() != recovery.id() {
         let text = format!("the holder has another seal of {namespace} than yours");

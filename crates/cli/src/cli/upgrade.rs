@@ -2,6 +2,7 @@
 
 use clap::Subcommand;
 use http::Method;
+use krake_model::member::NEWEST_LEVEL;
 use krake_model::metric::PlacementDefaultsSpec;
 use serde_json::{Value, json};
 
@@ -22,7 +23,7 @@ pub enum UpgradeCommand {
     ///
     /// This changes the PlacementDefaults: it removes their stickiness, and sets lookAheadHours and
     /// minGain. Weights stay, and so does the stickiness that an application sets itself.
-    /// Applications may move soon afterwards. Run `krakectl upgrade finish` first.
+    /// Applications may move soon afterwards.
     Defaults,
 }
 
@@ -32,18 +33,14 @@ pub enum UpgradeCommand {
 /// When a node is old or silent.
 pub async fn finish(session: &Session) -> Outcome {
     let request = Request::write(Method::POST, "/v1/upgrade/finish", "application/json", "{}");
-    let answer: Value = match session.client.send(&request.repeatable()).await {
-        Err(error) if error.is_not_found() => {
-            let report = Report::new(
-                Exit::Conflict,
-                "level",
-                "the node that answers runs an older krake-node",
-            );
-            return Err(report.help("upgrade every node first").into());
-        }
-        answer => answer?.json()?,
-    };
+    let answer: Value = session.client.send(&request.repeatable()).await?.json()?;
     let (level, before) = (&answer["level"], &answer["before"]);
+    if level.as_u64() < Some(NEWEST_LEVEL.into()) {
+        let text =
+            format!("the level stays at {level}: the node that answers runs an older krake-node");
+        let report = Report::new(Exit::Conflict, "level", text);
+        return Err(report.help("upgrade every node first").into());
+    }
     session.ui.out(&match level == before {
         true => format!("the federation already has level {level}"),
         false => {
@@ -55,7 +52,7 @@ pub async fn finish(session: &Session) -> Outcome {
 /// Runs `upgrade defaults`.
 ///
 /// # Errors
-/// When the federation's level is too low, or the user may not change the defaults.
+/// When the user may not change the defaults.
 pub async fn defaults(session: &Session) -> Outcome {
     let new = PlacementDefaultsSpec::founding();
     let hours = new.look_ahead_hours.unwrap_or_default();
@@ -72,7 +69,7 @@ pub async fn defaults(session: &Session) -> Outcome {
 /// The reminder for a node's status whose federation could have a higher level.
 pub fn reminder(status: &Value) -> Option<String> {
     let (level, newest) = (status["level"].as_u64()?, status["newestLevel"].as_u64()?);
-    (level < newest).then(|| format!(
-        "the federation has level {level} of {newest}: when every node is upgraded, run `krakectl upgrade finish`. Until then, nodes can go back to the earlier version"
+    (level < newest && status["pause"].is_null()).then(|| format!(
+        "the federation has level {level} of {newest}: when every node is upgraded, run `krakectl upgrade finish`. Until then, nodes can go back to the last release"
     ))
 }

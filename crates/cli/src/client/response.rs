@@ -48,7 +48,7 @@ pub struct View {
     pub age: Option<String>,
     /// The number of members that the node has contact with, and of all members.
     pub coverage: Option<(u32, u32)>,
-    /// The first sites that it has no contact with. Nodes up to version 0.5.0 name none.
+    /// The first sites that it has no contact with.
     pub unheard: Vec<String>,
 }
 

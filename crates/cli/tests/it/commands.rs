@@ -169,7 +169,7 @@ fn a_site_is_drained_when_nothing_runs_there_any_more() {
     for text in [
         "1 still there: default/shop",
         "dresden is not drained after 1s",
-        "default/shop: Running  2/2 at dresden",
+        "default/shop: it is still there",
     ] {
         assert!(ended.stderr.contains(text), "{}", ended.stderr);
     }
@@ -386,7 +386,6 @@ fn plan_and_why_explain() {
     let why = krakectl.run(&["why", "team/shop", "--details"]).ok();
     assert!(why.stdout.starts_with(&short));
     insta::assert_snapshot!("why", why.stdout);
-    // Nodes of version 0.1.0 only tell the stored decision.
     let why = krakectl.run(&["why", "settled", "--details"]).ok().stdout;
     let [stored, now] = [
         "runs at dresden\n  because   dresden has the best score",
@@ -565,7 +564,7 @@ fn a_site_is_deleted_without_a_question_only_where_one_may_be_asked_or_is_answer
     }
     for forced in [&unasked[..], &[&unasked[..], &["--force"]].concat()] {
         let refused = krakectl.run(forced).failed(12, "cancelled");
-        let lost = "under its name:  [krake::cancelled]\n    default/db\n";
+        let lost = "without this data (default/db)";
         assert!(refused.stderr.contains(lost), "{}", refused.stderr);
     }
     let mut from_environment = krakectl.command(&unasked);
@@ -833,4 +832,16 @@ fn krakes_names_still_work() {
     krakectl
         .run(&["core", "role", "list"])
         .failed(9, "not-here");
+}
+
+#[test]
+fn an_upgrade_is_not_finished_at_a_node_of_the_last_release() {
+    let federation = Federation::new();
+    let finish = axum::routing::post(async || axum::Json(json!({"level": 5, "before": 5})));
+    let node = federation.serve("oslo", |router| router.route("/v1/upgrade/finish", finish));
+    let ended = Krakectl::new(&[&node.address]).run(&["upgrade", "finish"]);
+    assert!(
+        ended.code != 0 && ended.stderr.contains("older krake-node"),
+        "{ended:?}"
+    );
 }

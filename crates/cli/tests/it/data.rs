@@ -79,11 +79,13 @@ fn deleting_a_site_first_lists_the_applications_with_data_there() {
             .stderr;
         let lines: Vec<&str> = said.lines().collect();
         assert!(
-            lines[0].contains("wait for their user's confirmation"),
+            lines[0].ends_with("with empty volumes (default/cache)"),
             "{said}"
         );
-        assert!(lines[2].contains("with empty volumes"), "{said}");
-        assert_eq!([lines[1], lines[3]], ["  default/db", "  default/cache"]);
+        assert!(
+            lines[2].ends_with("without this data (default/db)"),
+            "{said}"
+        );
         assert!(!said.contains("default/web"), "{said}");
     }
 }

@@ -8,8 +8,9 @@ use std::process::{Child, Command, Output, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::Body;
+use axum::body::{Body, to_bytes};
 use axum::extract::{Request, State};
+use axum::http::Uri;
 use axum::middleware::Next;
 use axum::response::Response;
 use axum::routing::{delete, get, post};
@@ -20,10 +21,12 @@ use krake_kube_api::service::FieldValidation;
 use krake_kube_api::{
     Admission, ApiError, Cause, Freshness, Hold, Kind, MemoryStore, Registry, Service,
 };
-use krake_model::GroupId;
+use krake_model::stakes::{Emptying, Outcome, Stake, Stakes};
+use krake_model::{GroupId, Viewed as _};
 use krake_node::admission::schema::Rules;
 use krake_node::admission::{Class, deletion, warnings};
 use krake_spec::Defaults;
+use krake_workload::list;
 use serde_json::{Value, json};
 
 /// The token that the nodes accept.
@@ -81,7 +84,6 @@ impl Admission for WithoutCatalog {
         let rules = Rules {
             definitions: Arc::default(),
             defaults,
-            all_read: &|_| true,
         };
         rules.check(Class::of(kind), old, object)
     }
@@ -279,6 +281,7 @@ fn router(shared: Shared, with_token: bool) -> Router {
         .route("/v1/consensus/peers", get(peers))
         .route("/v1/plan", post(plan))
         .route("/v1/why/{namespace}/{app}", get(why))
+        .route("/v1/stakes/{site}", get(stakes))
         .route("/v1/leaving/{site}", delete(call_off))
         .route("/v1/tokens", get(tokens).post(create_token))
         .route("/v1/tokens/{id}", delete(revoke))
@@ -364,6 +367,40 @@ async fn status(State(shared): State<Shared>) -> Json<Value> {
         status["groups"][0]["learners"] = json!([]);
     }
     Json(status)
+}
+
+/// The applications at a site. Their specs say what becomes of their claims.
+async fn stakes(State(shared): State<Shared>, uri: Uri) -> Json<Stakes> {
+    let site = uri.path().rsplit('/').next().unwrap();
+    let how = match uri.query().is_some_and(|query| query.contains("drain")) {
+        true => Emptying::Drain,
+        false => Emptying::Force,
+    };
+    let all = Request::get("/apis/krake.dev/v1/applications").body(Body::empty());
+    let all = shared.service.handle(all.unwrap()).await.into_body();
+    let all: Value = serde_json::from_slice(&to_bytes(all, usize::MAX).await.unwrap()).unwrap();
+    let stakes = list(&all, "items").iter().filter_map(|app| {
+        let (status, migration) = (&app["status"], &app["spec"]["migration"]);
+        let mut copies = list(status, "copies").iter();
+        (status["transfer"]["from"] == site || copies.any(|copy| copy["site"] == site))
+            .then_some(())?;
+        let has_data = krake_workload::needs::has_data(app);
+        let outcome = match how {
+            _ if !has_data => Outcome::Moves,
+            _ if migration["data"] == "copy" => Outcome::Copied,
+            _ if migration["enabled"] == true => Outcome::StartsEmpty,
+            Emptying::Drain => Outcome::Stays,
+            _ => Outcome::StaysBehind,
+        };
+        let stake = Stake {
+            has_data,
+            ..Stake::new(&app.app_view().key(), outcome, "it is still there")
+        };
+        krake_answers::stakes::with_status(stake, app, site, how)
+    });
+    Json(Stakes {
+        stakes: stakes.collect(),
+    })
 }
 
 async fn peers(State(shared): State<Shared>) -> Json<Value> {

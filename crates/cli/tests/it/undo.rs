@@ -1,4 +1,4 @@
-//! `rollout undo` at nodes that can undo, and at older ones.
+//! `rollout undo`, which the node carries out.
 
 use std::sync::Arc;
 
@@ -65,15 +65,6 @@ fn a_refusal_of_the_node_is_final() {
     let (_node, krakectl) = node(&federation, listing().post(refuses));
     krakectl.run(UNDO).failed(5, "forbidden");
     assert_eq!(stored(&federation), manifests("value"));
-}
-
-#[test]
-fn an_older_node_gets_the_patch_and_the_next_apply_has_no_conflict() {
-    let federation = Federation::new();
-    let (_node, krakectl) = node(&federation, listing());
-    assert_eq!(krakectl.run(UNDO).ok().stdout, DONE);
-    assert_eq!(stored(&federation), manifests("old"));
-    krakectl.feed(&["apply", "-f", "-"], &app("shop")).ok();
 }
 
 #[test]

@@ -19,8 +19,7 @@ pub(super) const FADE_TICKS: u64 = 100;
 /// Some nodes miss a stopped one earlier than others.
 const WORSE_TICKS: u64 = 40;
 /// Ticks within which a group must not come back after it was handed over. If it does, the other
-/// node is too far away to take over in time, or it gave the group back at once: older versions
-/// look at links between voters only.
+/// node is too far away to take over in time, or it gave the group back at once.
 const HANDOVER_TICKS: u64 = 2 * SETTLED_TICKS;
 /// Ticks before a failed handover is repeated, since the group stands still for a moment each time.
 /// They double with each further failure, up to [`FAILED_TICKS_MAX`].

@@ -62,7 +62,10 @@ impl Continuation {
 
     /// Whether the owner waits for a change that no watch of the backend announces.
     pub fn is_awaited(&self, report: &CopyReport) -> bool {
-        let mut runs = report.schedules.iter().filter(|(_, one)| one.is_running);
+        let mut runs = report
+            .schedules
+            .iter()
+            .filter(|(_, schedule)| schedule.is_running);
         self.parked.is_some() && !report.is_parked || runs.any(|(title, _)| self.parks(title))
     }
 }

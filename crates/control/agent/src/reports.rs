@@ -89,7 +89,7 @@ impl Reports<'_> {
                 .iter()
                 .map(|job| self.source_of(job))
                 .collect(),
-            ended: (observed.ended.iter().map(|one| self.source_of(one))).collect(),
+            ended: (observed.ended.iter().map(|digest| self.source_of(digest))).collect(),
             schedules: observed.schedules.clone(),
             objects: observed.objects.clone(),
             unready: self.unready(observed),
@@ -132,7 +132,11 @@ impl Reports<'_> {
 
     /// The digest that an applied manifest has in the application.
     fn source_of(self, applied: &str) -> String {
-        let mut jobs = self.assignment.manifests.iter().filter(|one| may_end(one));
+        let mut jobs = self
+            .assignment
+            .manifests
+            .iter()
+            .filter(|manifest| may_end(manifest));
         let job = jobs.find(|manifest| digest(manifest) == applied);
         job.map_or_else(|| applied.to_owned(), source_digest)
     }

@@ -289,7 +289,7 @@ impl Successor<'_> {
             status.phase,
             None | Some(AppPhase::Lost | AppPhase::Unplaceable)
         );
-        let is_in_doubt = status.standby.iter().any(|one| one.has_crashed);
+        let is_in_doubt = status.standby.iter().any(|standby| standby.has_crashed);
         !is_away && !is_in_doubt && status.losses.is_empty()
     }
 

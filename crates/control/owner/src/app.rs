@@ -61,10 +61,8 @@ pub struct StoredApp {
     pub confirmed_capture: Option<Timestamp>,
     /// When it was created.
     pub created: Timestamp,
-    /// Whether the level of the federation lets its Jobs wait.
+    /// Whether its Jobs may wait for a better hour. They do not in the baseline of a replay.
     pub may_wait: bool,
-    /// Whether the level of the federation lets it wait in the queues of sites.
-    pub may_queue: bool,
     /// Its priority within its namespace.
     pub priority: i64,
     /// Whether it is a plain Job that may be stopped and queued again.
@@ -94,10 +92,6 @@ pub struct StoredApp {
     pub unlisted: Option<Target>,
     /// The bound claims in its namespace that belong to no application.
     pub unowned: Vec<VolumeSpec>,
-    /// Whether the level of the federation lets the volumes that a move leaves be its standby.
-    pub may_use_kept: bool,
-    /// Whether the level of the federation lets it hold and freeze the capture of its standby.
-    pub may_hold: bool,
     /// Whether the level of the federation rules out nodes of the last release.
     pub is_upgraded: bool,
     /// Its revisions, as messages name them, and when they were written. Only for a standby.
@@ -138,9 +132,14 @@ impl StoredApp {
             ..Needs::default()
         };
         Self {
-            has_strategy: spec.migration.iter().any(|one| one.strategy.is_some()),
-            has_detect_after: spec.failover.iter().any(|one| one.detect_after.is_some()),
-            may_queue: false,
+            has_strategy: spec
+                .migration
+                .iter()
+                .any(|migration| migration.strategy.is_some()),
+            has_detect_after: spec
+                .failover
+                .iter()
+                .any(|failover| failover.detect_after.is_some()),
             priority: priority_of(&spec.source.manifests),
             is_preemptible: is_preemptible(&app, &spec.source.manifests),
             app,
@@ -165,7 +164,7 @@ impl StoredApp {
             needs: resolved.1,
             mode_with_data: failover_mode(spec, &with_data),
             created: Timestamp::default(),
-            may_wait: false,
+            may_wait: true,
             start_now: String::new(),
             is_composed: spec.source.namespace.is_some(),
             ttl: ttl_of(spec),
@@ -178,8 +177,6 @@ impl StoredApp {
             kept: Vec::new(),
             unlisted: None,
             unowned: Vec::new(),
-            may_use_kept: true,
-            may_hold: true,
             is_upgraded: true,
             confirmed_capture: None,
             written: Vec::new(),

@@ -80,7 +80,6 @@ pub(crate) fn follow(app: &StoredApp, memory: &Memory, world: &dyn World, next: 
             (app.order.as_ref()).is_some_and(|one| one.other_slots.occupied.contains(node));
         site.target.is_same_place(data)
             && !(site.leaving || is_taken)
-            && world.knows_lost_data(node)
             && world.liveness(node, app.policy.detect_after) == Liveness::Alive
     };
     if next.targets().next().is_none()
@@ -172,11 +171,6 @@ mod tests {
         site.target.node = node(9);
         play.world.sites.push(site);
         play.refusing.insert(node(9));
-        // An older node would start it with empty volumes.
-        play.world.old.insert(node(9));
-        play.show();
-        assert_eq!(play.copies(), "");
-        play.world.old.clear();
         play.show();
         assert_eq!(play.app.active().unwrap().target.node, node(9));
         play.report(9, ReportedState::Ready);

@@ -69,7 +69,12 @@ pub(crate) fn is_done_once(app: &StoredApp, digest: &str, or_earlier: bool) -> b
 /// Whether the active copy is ready except for failed Jobs, which a new copy leaves out. It would
 /// start an earlier revision instead if one has been ready.
 pub(crate) fn lacks_only_failed(app: &StoredApp, memory: &Memory) -> bool {
-    let is_over = |one: &Unready| one.digest.iter().any(|job| is_done_once(app, job, false));
+    let is_over = |object: &Unready| {
+        object
+            .digest
+            .iter()
+            .any(|job| is_done_once(app, job, false))
+    };
     revisions::last_good(app, memory).is_none()
         && continuity::seen(app, memory).is_some_and(|report| {
             let unready = &report.unready;

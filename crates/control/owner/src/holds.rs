@@ -53,7 +53,7 @@ fn rollout(app: &StoredApp, memory: &Memory) -> Option<String> {
 fn veto(app: &StoredApp, memory: &Memory) -> Option<String> {
     let runs = |veto: &Veto| {
         let mut unready = continuity::unready(app, memory).into_iter();
-        unready.any(|one| one.name == veto.title && one.state == UnreadyState::Running)
+        unready.any(|work| work.name == veto.title && work.state == UnreadyState::Running)
     };
     let mut vetoes = app.outline.moving.vetoes.iter();
     let Veto { title, setting, .. } = vetoes.find(|veto| !veto.is_work || runs(veto))?;

@@ -123,11 +123,7 @@ fn left(
     copy: &AssignedCopy,
 ) -> Option<Duration> {
     let (assign, _) = app.assign.as_ref()?;
-    // A node that knows no leases starts its copy again after the guard has stopped it. The
-    // operator who removes such a site from the federation answers for its copies.
-    let node = &copy.target.node;
-    let is_obeyed = world.knows_leases(node) || world.has_left(node);
-    let lease = assign.lease.filter(|lease| is_obeyed && !lease.is_new)?;
+    let lease = assign.lease.filter(|lease| !lease.is_new)?;
     Some(
         memory
             .copies
@@ -171,19 +167,13 @@ pub(crate) fn end_departed(app: &StoredApp, world: &dyn World, next: &mut Assign
 }
 
 /// Why an exclusive application cannot start at a site.
-pub(crate) fn refusal(app: &StoredApp, world: &dyn World, target: &Target) -> Option<String> {
+pub(crate) fn refusal(app: &StoredApp, target: &Target) -> Option<String> {
     if app.policy.failover_mode != FailoverMode::Exclusive {
         return None;
     }
     let mut copies = app.assign.iter().flat_map(|(assign, _)| &assign.copies);
-    if copies.any(|copy| copy.role == CopyRole::Deleting && copy.target == *target) {
-        return Some("its old copy here is still being removed".to_owned());
-    }
-    let is_old = !world.knows_leases(&target.node);
-    is_old.then(|| {
-        "its krake-node is too old for `failover.mode: exclusive`, or has not started yet"
-            .to_owned()
-    })
+    let is_going = copies.any(|copy| copy.role == CopyRole::Deleting && copy.target == *target);
+    is_going.then(|| "its old copy here is still being removed".to_owned())
 }
 
 #[cfg(test)]
@@ -236,23 +226,6 @@ mod tests {
             elected.settle();
             assert_eq!(elected.copies(), copies);
         }
-    }
-
-    #[test]
-    fn no_other_copy_starts_while_the_node_of_a_lost_one_knows_no_leases() {
-        let mut play = exclusive(&[20.0, 300.0]);
-        play.report(1, ReportedState::Ready);
-        play.world.old.insert(node(1));
-        play.world.lost.insert(node(1));
-        for passed in [0, WAIT, 10 * WAIT] {
-            play.pass(passed);
-            play.settle();
-            assert_eq!(play.copies(), "site1:deleting");
-        }
-        play.world.old.clear();
-        play.pass(10_000);
-        play.settle();
-        assert_eq!(play.copies(), "site1:deleting site2:active");
     }
 
     #[test]
@@ -354,18 +327,6 @@ mod tests {
         play.app.generation += 1;
         play.settle();
         assert_eq!(lease(&play), None);
-    }
-
-    #[test]
-    fn only_sites_that_know_leases_are_chosen() {
-        let mut play = Play::with(&[20.0, 300.0], json!({"failover": {"mode": "exclusive"}}));
-        play.world.old.insert(node(1));
-        play.settle();
-        assert_eq!(play.copies(), "site2:active");
-        let mut prompt = Play::new(&[20.0, 300.0]);
-        prompt.world.old.insert(node(1));
-        prompt.settle();
-        assert_eq!(prompt.copies(), "site1:active");
     }
 
     #[test]

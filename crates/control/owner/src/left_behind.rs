@@ -173,7 +173,7 @@ fn flaw(app: &StoredApp, site: &str) -> Option<String> {
     };
     // Data that began later than the present data is that of an empty start which was given up.
     let is_empty = |origin: &&Origin| {
-        // An older node may have dropped the time of the present data, and then only a loss tells.
+        // A stored origin may lack the time of the present data, and then only a loss tells.
         let is_known =
             began.is_some() || !(origin.losses.is_empty() && origin.confirmed.is_empty());
         is_known && origin.began > began

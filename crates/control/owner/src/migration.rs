@@ -469,15 +469,18 @@ impl Move<'_> {
         // These have worked until this move stopped them.
         let singletons = self.next.singletons.iter();
         let stopped =
-            Vec::from_iter(singletons.flat_map(|one| one.workloads.difference(&one.down)));
+            Vec::from_iter(singletons.flat_map(|record| record.workloads.difference(&record.down)));
         let lacks_the_same = |before: &CopyReport| {
             let is_down = |name: &String| {
                 let mut unready = before.unready.iter();
                 !stopped.contains(&name)
-                    && unready.any(|one| one.name == *name && one.ready == 0 && !one.is_outdated)
+                    && unready.any(|object| {
+                        object.name == *name && object.ready == 0 && !object.is_outdated
+                    })
             };
             after.is_some_and(|after| {
-                !after.unready.is_empty() && after.unready.iter().all(|one| is_down(&one.name))
+                !after.unready.is_empty()
+                    && after.unready.iter().all(|object| is_down(&object.name))
             })
         };
         let has_no_pods =
@@ -485,7 +488,9 @@ impl Move<'_> {
         is_emptied(self.world, &old.target)
             && !app.needs.has_data
             && self.state(&new.target) == State::NotReady
-            && before.is_some_and(|one| !is_up(one) && (has_no_pods(one) || lacks_the_same(one)))
+            && before.is_some_and(|report| {
+                !is_up(report) && (has_no_pods(report) || lacks_the_same(report))
+            })
     }
 
     /// Continues a failover that keeps the old copy for its work. The application returns when that

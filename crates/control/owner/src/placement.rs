@@ -208,8 +208,7 @@ fn sites_for(
             site.refusals.push(why);
         }
         if !is_current {
-            site.refusals
-                .extend(leases::refusal(app, world, &site.target));
+            site.refusals.extend(leases::refusal(app, &site.target));
         }
         let liveness = work::liveness(app, memory, world, &site.target);
         // An application that must not run twice may still run at a silent site, so it cannot leave

@@ -229,7 +229,7 @@ pub(crate) fn follow(
         return;
     }
     let has_no_site = record.candidates.iter().all(|site| site.score.is_none());
-    let waits = app.may_queue && has_no_site && record.needs.pods > 0;
+    let waits = has_no_site && record.needs.pods > 0;
     let full = waits.then(|| full_sites(memory, record));
     let Some(full) = full.filter(|full| !full.is_empty()) else {
         return memory.search.leave_queues();

@@ -39,7 +39,7 @@ pub(crate) fn first(
     old: &Target,
 ) -> Option<Box<Singletons>> {
     let mut all = app.outlines().map(|outline| &outline.moving);
-    let workloads = BTreeSet::from_iter(all.clone().flat_map(|one| one.singletons.clone()));
+    let workloads = BTreeSet::from_iter(all.clone().flat_map(|moving| moving.singletons.clone()));
     let has_any = !workloads.is_empty()
         || all.any(|moving| !moving.cron_jobs.is_empty() || !moving.schedules.is_empty());
     (has_any && app.is_upgraded).then(|| {
@@ -48,8 +48,8 @@ pub(crate) fn first(
             stage: SingletonStage::Running,
             since: world.now(),
             down: (continuity::unready(app, memory).into_iter())
-                .filter(|one| one.ready == 0 && workloads.contains(&one.name))
-                .map(|one| one.name)
+                .filter(|object| object.ready == 0 && workloads.contains(&object.name))
+                .map(|object| object.name)
                 .collect(),
             workloads,
             runs: BTreeSet::new(),
@@ -120,7 +120,8 @@ impl Scene<'_> {
     ) -> Option<SingletonStage> {
         use SingletonStage::{Running, Stopped, Suspended};
         let has_pods = !singletons.workloads.is_empty();
-        let has_cron_jobs = (self.app.outlines()).any(|one| !one.moving.cron_jobs.is_empty());
+        let has_cron_jobs =
+            (self.app.outlines()).any(|outline| !outline.moving.cron_jobs.is_empty());
         match singletons.stage {
             Running if has_pods => {
                 let report = self.memory.copies.current(self.app, new);
@@ -196,7 +197,8 @@ impl Scene<'_> {
     /// Whether the new copy of a surge waits for the old one, so that its own time does not run.
     pub(crate) fn delays_start(self, next: &Assigned, old: &Target) -> bool {
         let singletons = next.singletons.as_deref();
-        let singletons = singletons.filter(|one| one.at == old.node && !one.workloads.is_empty());
+        let singletons =
+            singletons.filter(|record| record.at == old.node && !record.workloads.is_empty());
         singletons.is_some_and(|singletons| match singletons.stage {
             SingletonStage::Running => false,
             SingletonStage::Suspended => self.is_parked(old) && self.has_to_leave(old),
@@ -252,7 +254,7 @@ pub(crate) fn prepare(
     let mut next = app.next_assignment();
     let scene = Scene { app, memory, world };
     match prepared(app).filter(|_| app.is_newest()) {
-        _ if !is_due || next.singletons.iter().any(|one| one.at != old.node) => None,
+        _ if !is_due || next.singletons.iter().any(|record| record.at != old.node) => None,
         Some((singletons, _)) => {
             let is_quiet = scene.is_parked(old) && scene.is_idle(old);
             (!is_quiet && !scene.is_late(singletons)).then(|| wait(memory, world))

@@ -35,8 +35,6 @@ pub(crate) struct FakeWorld {
     /// Other nodes that have been silent for so long.
     pub(crate) silent: BTreeMap<NodeId, Duration>,
     pub(crate) left: BTreeSet<NodeId>,
-    /// Nodes that do not know leases.
-    pub(crate) old: BTreeSet<NodeId>,
     pub(crate) isolated: bool,
     pub(crate) awaits: bool,
     pub(crate) exchanges: bool,
@@ -88,12 +86,6 @@ impl World for FakeWorld {
     }
     fn has_left(&self, node: &NodeId) -> bool {
         self.left.contains(node)
-    }
-    fn knows_leases(&self, node: &NodeId) -> bool {
-        !self.old.contains(node)
-    }
-    fn knows_lost_data(&self, node: &NodeId) -> bool {
-        !self.old.contains(node)
     }
     fn isolated(&self) -> bool {
         self.isolated
@@ -259,7 +251,6 @@ impl Play {
                 restarting: BTreeMap::new(),
                 silent: BTreeMap::new(),
                 left: BTreeSet::new(),
-                old: BTreeSet::new(),
                 isolated: false,
                 awaits: false,
                 exchanges: false,

@@ -37,7 +37,7 @@ use krake_workload::digest;
 use serde_json::json;
 
 pub use self::alarm::{loss_id, open as open_alarm};
-pub use self::choice::handover;
+pub(crate) use self::choice::handover;
 pub(crate) use self::choice::{is_guarded, motive, refusal};
 pub(crate) use self::moves::{plan_move, turn_back};
 pub(crate) use self::standby::{next_check, pass_on};

@@ -344,9 +344,6 @@ impl World for Supposed<'_> {
     fn has_left(&self, node: &NodeId) -> bool {
         self.real.has_left(node)
     }
-    fn knows_leases(&self, node: &NodeId) -> bool {
-        self.real.knows_leases(node)
-    }
     fn isolated(&self) -> bool {
         self.real.isolated()
     }

@@ -58,7 +58,7 @@ fn running(app: &StoredApp, memory: &Memory, world: &dyn World, target: &Target)
 
 /// Whether waiting would keep a service down. The other slots of an application serve meanwhile.
 fn has_services(app: &StoredApp, work: &[Running]) -> bool {
-    let is_work = |title: &String| work.iter().any(|one| one.title == *title);
+    let is_work = |title: &String| work.iter().any(|running| running.title == *title);
     let mut operated = app.outline.operated.iter();
     app.order.is_none()
         && (app.outline.moving.serves
@@ -79,7 +79,7 @@ pub(crate) fn patience(
     // The silence is a part of the age. It is as long as the work has run when it is half of that.
     let limits = work
         .iter()
-        .map(|one| one.age.map_or(PATIENCE_MAX, |age| age / 2));
+        .map(|running| running.age.map_or(PATIENCE_MAX, |age| age / 2));
     let limit = limits.max()?.min(PATIENCE_MAX);
     (limit > app.policy.detect_after && !has_services(app, &work)).then_some(limit)
 }
@@ -116,11 +116,11 @@ pub(crate) fn awaited(
             .map_or(PATIENCE_MAX, |age| age.saturating_sub(silence));
         has_run.min(PATIENCE_MAX).saturating_sub(silence)
     };
-    work.retain(|one| is_due && !left(one).is_zero());
+    work.retain(|running| is_due && !left(running).is_zero());
     let longest = work.iter().map(left).max()?;
     Some(Box::new(AwaitedWork {
         until: world.now().plus_millis(longest.as_millis() as i64),
-        titles: work.into_iter().map(|one| one.title).collect(),
+        titles: work.into_iter().map(|running| running.title).collect(),
     }))
 }
 

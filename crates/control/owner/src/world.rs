@@ -51,13 +51,6 @@ pub trait World {
     /// Whether the node left the federation permanently. It reports nothing about its copies any
     /// more, and its operator decides what happens to them.
     fn has_left(&self, node: &NodeId) -> bool;
-    /// Whether the node of a site knows leases, without which no exclusive application may run
-    /// there.
-    fn knows_leases(&self, node: &NodeId) -> bool;
-    /// Whether the node of a site can continue with the data that an earlier node of it has left.
-    fn knows_lost_data(&self, _node: &NodeId) -> bool {
-        false
-    }
     /// Why a backend can neither send nor receive volumes.
     fn transfer_refusal(&self, target: &Target) -> Option<String> {
         let site = self.sites().iter().find(|site| site.target == *target)?;

@@ -63,7 +63,7 @@ pub trait Volumes: Send + Sync {
     }
 
     /// Reads the claims that a new copy would take over, because an earlier one has left them
-    /// without a note. Nodes before version 0.5 did that.
+    /// without a note.
     ///
     /// # Errors
     /// When the backend does not answer.

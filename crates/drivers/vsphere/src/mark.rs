@@ -26,14 +26,10 @@ fn digest(mark: &str) -> String {
 }
 
 impl Stored {
-    /// Whether the head is the whole mark, as version 0.5.0 writes it.
-    pub(crate) fn is_whole(&self) -> bool {
-        self.head.starts_with('{')
-    }
-
     /// The mark. `None` if there is none, or if a piece is missing or changed.
     pub(crate) fn join(&self) -> Option<String> {
-        if self.is_whole() {
+        // Version 0.5.0 has stored the whole mark in the head.
+        if self.head.starts_with('{') {
             return Some(self.head.clone());
         }
         let mut fields = self.head.splitn(4, ' ');

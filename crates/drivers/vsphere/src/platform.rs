@@ -221,14 +221,6 @@ impl Vsphere {
         stored: &Stored,
         mark: &str,
     ) -> Result<(), BackendError> {
-        // A mark of version 0.5.0 keeps its form while the vCenter takes it, so that a site can go
-        // back to that version.
-        if stored.is_whole() {
-            match self.set_attribute(folder, mark).await {
-                Err(error) if error.code != Code::Unreachable => {}
-                done => return done,
-            }
-        }
         let (client, (head, pieces)) = (&self.vcenter.client, stored.split(mark));
         for (name, value) in pieces {
             let piece = match stored.pieces.get(&name) {

@@ -34,7 +34,7 @@ async fn with_released_machine() -> Result<Simulator> {
 }
 
 #[tokio::test]
-async fn a_machine_of_the_last_release_keeps_its_mark_and_is_not_restarted() -> Result<()> {
+async fn a_machine_with_a_whole_mark_is_not_restarted() -> Result<()> {
     let simulator = with_released_machine().await?;
     let driver = &*simulator.open(|_| ())?;
     let mut app = Workload {
@@ -45,14 +45,6 @@ async fn a_machine_of_the_last_release_keeps_its_mark_and_is_not_restarted() -> 
     assert!(ready(driver, &app).await?.has_data);
     assert!(simulator.inventory().await?["requests"]["SetField"].is_null());
 
-    simulator.act("faults?long-values").await?;
-    app.epoch.index = 2;
-    ready(driver, &app).await?;
-    let next = RELEASED.replace(r#""index":1"#, r#""index":2"#);
-    assert_eq!(simulator.inventory().await?["marks"], json!([next]));
-
-    // The vCenter refuses the next one, so it is split.
-    simulator.act("faults").await?;
     app.epoch.index = 3;
     ready(driver, &app).await?;
     let seen = simulator.open(|_| ())?.observe_one(app.uid).await?;

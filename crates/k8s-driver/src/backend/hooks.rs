@@ -59,7 +59,7 @@ pub(super) fn release(before: Option<&Known>, workload: &Workload) -> Option<Rel
         }
         _ => Event::Upgrade,
     };
-    // Nodes before version 0.5 have applied all hooks with the other objects.
+    // A stored ledger without a release has had its hooks with the other objects.
     let has_run =
         last.is_none() && before.is_some_and(|known| known.ledger.epoch == workload.epoch);
     Some(Release {

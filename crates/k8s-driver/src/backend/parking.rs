@@ -1,8 +1,8 @@
 //! Keeps the singletons of a copy from running while another copy may run them.
 //!
 //! A parked object is not applied. If it exists, it is stopped with a patch, as at the end of a
-//! lease. That also works while the cluster refuses the newest version, or a hook holds it back. The
-//! object of an unknown operator cannot be stopped, and goes with its copy.
+//! lease. That also works while the cluster refuses the newest version, or a hook holds it back.
+//! The object of an unknown operator cannot be stopped, and goes with its copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};

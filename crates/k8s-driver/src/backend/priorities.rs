@@ -150,7 +150,7 @@ impl Inner {
         match self.list_all(CLASS.0, CLASS.1, None).await {
             Ok(all) => scale = Scale::of(&Vec::from_iter(all.iter().map(|one| json!(one)))),
             Err(error) if error.code.is_temporary() => return Err(error),
-            // The released cluster roles up to 0.7.0 lack this permission.
+            // An operator may withhold this permission, which is for the whole cluster.
             Err(_) => {
                 scale.default = self.probe_priority("", place).await?;
                 for priority in &priorities {

@@ -104,7 +104,10 @@ fn strip(template: &mut Value) {
 impl Inner {
     /// Notes which workloads of an application have to be read.
     pub(super) fn note_holdable(&self, workload: &Workload) {
-        let holdable = workload.components.iter().filter(|one| is_holdable(one));
+        let holdable = workload
+            .components
+            .iter()
+            .filter(|manifest| is_holdable(manifest));
         let mut all = self.rollouts.lock();
         let mut before = all.remove(&workload.uid).unwrap_or_default();
         for object in holdable.filter_map(ObjectRef::of) {
@@ -209,7 +212,7 @@ impl Inner {
         let selected = selecting(live);
         let list = async |kind| {
             let mut all = self.values(kind, Some(place), &selected).await?;
-            all.retain(|one| one.view().is_owned_by(live));
+            all.retain(|object| object.view().is_owned_by(live));
             Ok::<_, BackendError>(all)
         };
         let (revisions, pods) = match live.view().kind().1 {

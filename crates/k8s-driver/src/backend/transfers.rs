@@ -57,8 +57,6 @@ pub(super) struct Moving {
     active: BTreeMap<String, Active>,
     means: Option<image::Means>,
     snapshots: Option<snapshots::Means>,
-    /// An image of movers that cannot read snapshots.
-    old_image: Option<String>,
 }
 
 /// A transfer that has not ended here.

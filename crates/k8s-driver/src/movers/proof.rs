@@ -75,7 +75,8 @@ fn writes(spec: &Value, container: &Value, claim: &str, templates: &[&Value]) ->
     let names = volumes.map(|volume| &volume["name"]);
     let names = names.chain(templates.iter().copied());
     let mut mounts = list(container, "volumeMounts").iter();
-    mounts.any(|one| one["readOnly"] != true && names.clone().any(|name| *name == one["name"]))
+    mounts
+        .any(|mount| mount["readOnly"] != true && names.clone().any(|name| *name == mount["name"]))
 }
 
 /// Whether the command of a container only waits, as with a chart's `diagnosticMode`.
@@ -106,7 +107,7 @@ fn writers<'a>(pods: &'a [Value], claim: &str) -> Vec<Writer<'a>> {
             ("containers", "containerStatuses"),
         ] {
             let specs = list(&pod["spec"], field).iter();
-            for spec in specs.filter(|one| writes(&pod["spec"], one, claim, &[])) {
+            for spec in specs.filter(|container| writes(&pod["spec"], container, claim, &[])) {
                 let mut statuses = list(&pod["status"], statuses).iter();
                 let status = statuses.find(|one| one["name"] == spec["name"]);
                 all.push(Writer {
@@ -259,10 +260,11 @@ fn workloads<'a>(manifests: &'a [Value], claim: &str) -> Vec<(&'a str, bool)> {
         let is_pod = manifest["kind"] == "Pod" && restarts;
         let templates = templates_of(manifest).zip(list(&manifest["spec"], "volumeClaimTemplates"));
         let templates = templates.filter(|(name, _)| is_numbered(claim, name));
-        let templates = Vec::from_iter(templates.map(|(_, one)| &one["metadata"]["name"]));
+        let templates =
+            Vec::from_iter(templates.map(|(_, template)| &template["metadata"]["name"]));
         let containers = list(spec, "containers").iter();
-        let writing = containers.filter(|one| writes(spec, one, claim, &templates));
-        let reads = writing.map(|one| !only_waits(one)).max()?;
+        let writing = containers.filter(|container| writes(spec, container, claim, &templates));
+        let reads = writing.map(|container| !only_waits(container)).max()?;
         (is_pod || manifest["apiVersion"] == "apps/v1")
             .then(|| ((!is_pod, reads), manifest.view().name()))
     }));
@@ -274,24 +276,26 @@ fn workloads<'a>(manifests: &'a [Value], claim: &str) -> Vec<(&'a str, bool)> {
 /// The writers that belong to a workload.
 fn writers_of<'a>(pods: &'a [Value], claim: &str, workload: &str) -> Vec<Writer<'a>> {
     let mut all = writers(pods, claim);
-    all.retain(|one| one.workload() == workload);
+    all.retain(|writer| writer.workload() == workload);
     all
 }
 
 /// Whether a pod has proven the data with all of its containers that are among these.
 fn has_proven(writers: &[Writer<'_>], trial: &Trial<'_>) -> bool {
-    let mut pods = writers.chunk_by(|one, next| std::ptr::eq(one.pod, next.pod));
-    pods.any(|pod| pod.iter().all(|one| one.is_proven(trial)))
+    let mut pods = writers.chunk_by(|writer, next| std::ptr::eq(writer.pod, next.pod));
+    pods.any(|pod| pod.iter().all(|writer| writer.is_proven(trial)))
 }
 
 /// Notes the workloads that prove the data of these claims now.
 pub(crate) fn note_proofs(pods: &[Value], claims: &[&Value], trial: &mut Trial<'_>) {
     let mut before = std::mem::take(&mut trial.proofs);
-    for claim in claims.iter().map(|one| one.view().name()) {
+    for claim in claims.iter().map(|claim| claim.view().name()) {
         // After a confirmation, a claim whose workload was removed belongs to its Jobs.
         let own = before.remove(claim).filter(|_| !trial.is_accepted);
         let (mut own, present) = (own.unwrap_or_default(), workloads(trial.manifests, claim));
-        own.retain(|name, _| present.is_empty() || present.iter().any(|(one, _)| one == name));
+        own.retain(|name, _| {
+            present.is_empty() || present.iter().any(|(workload, _)| workload == name)
+        });
         for (name, _) in present {
             if has_proven(&writers_of(pods, claim, name), trial) {
                 own.insert(name.to_owned(), trial.now);
@@ -311,11 +315,14 @@ fn visit(pod: &Value, claim: &str, now: Timestamp) -> Option<(Timestamp, Timesta
     let is_visitor =
         spec["restartPolicy"] != "Always" || list(&pod["metadata"], "ownerReferences").is_empty();
     let mut containers = both(spec, ["initContainers", "containers"]);
-    if !is_visitor || is_mover(pod) || !containers.any(|one| writes(spec, one, claim, &[])) {
+    if !is_visitor
+        || is_mover(pod)
+        || !containers.any(|container| writes(spec, container, claim, &[]))
+    {
         return None;
     }
     let states = both(status, ["initContainerStatuses", "containerStatuses"]);
-    let ends = states.filter_map(|one| time(&one["state"]["terminated"]["finishedAt"]));
+    let ends = states.filter_map(|status| time(&status["state"]["terminated"]["finishedAt"]));
     // It counts before its start, because a capture may end before the next reconciliation.
     let start = pod.view().created()?;
     let end = if has_ended(pod) {
@@ -353,7 +360,7 @@ fn maintenance(pods: &[Value], claim: &str, trial: &Trial<'_>) -> Option<Doubt> 
         if !trial.runs || has_proven(&own, trial) {
             return None;
         }
-        let ready_at = own.iter().filter_map(|one| one.since("True")).min();
+        let ready_at = own.iter().filter_map(|writer| writer.since("True")).min();
         let proven_at = proofs.and_then(|all| all.get(workload)).copied();
         let (pod, since) = pods.iter().find_map(|pod| {
             let (start, end) = visit(pod, claim, trial.now).filter(|_| !is_workload(pod))?;

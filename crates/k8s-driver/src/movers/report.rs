@@ -63,7 +63,6 @@ pub(crate) fn sum(id: &str, answers: &[Answer], obstacle: Option<BackendError>) 
                 all.claims.extend(one.claims);
                 all
             }),
-        is_unguarded: answers.iter().flatten().flatten().any(|one| !one.guards),
         is_done: obstacle.is_none() && !all.is_empty() && all.iter().all(|one| one.is_done),
         problem: problems.min_by_key(|problem| !problem.is_permanent),
         ..TransferReport::default()

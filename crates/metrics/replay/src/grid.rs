@@ -330,9 +330,6 @@ impl World for Grid {
     fn has_left(&self, _: &NodeId) -> bool {
         false
     }
-    fn knows_leases(&self, _: &NodeId) -> bool {
-        true
-    }
     fn isolated(&self) -> bool {
         false
     }

@@ -141,7 +141,7 @@ mod tests {
             .map(|site| json!({"site": site, "from": "2026-03-01T09:00:00Z"}));
         let report = json!({"since": "2026-03-01T00:00:00Z", "until": "2026-03-02T00:00:00Z",
             "hourSeconds": 3600, "by": "app", "total": group, "groups": [group], "series": [],
-            "moves": [], "failures": failures, "stays": [], "waitsFor": []});
+            "moves": [], "failures": failures, "stays": []});
         let report: Report = serde_json::from_value(report).unwrap();
         let (since, until) = (report.since.to_string(), report.until.to_string());
         let columns = [

@@ -117,9 +117,6 @@ pub struct Report {
     pub failures: Vec<Failure>,
     /// Where the applications ran, if that was asked.
     pub stays: Vec<Stay>,
-    /// The sites whose nodes are too old for accounting. No site stores records while there are
-    /// any.
-    pub waits_for: Vec<String>,
     /// The best single sites that could not have held all that the baseline puts there.
     #[serde(default)]
     pub too_small: Vec<String>,
@@ -416,7 +413,6 @@ impl Report {
             moves: newest(sums.moves, |one| one.time),
             failures: newest(failures, |one| one.from),
             stays: newest(sums.stays, |one| one.from),
-            waits_for: Vec::new(),
             too_small,
         }
     }

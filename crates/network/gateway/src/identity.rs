@@ -27,7 +27,7 @@ pub const DIVERTED: &str = "free the port, or give the gateway another address i
 /// Who answers at an address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answerer {
-    /// A gateway. It has no name before it has routes, and up to version 0.7.
+    /// A gateway. It has no name before it has routes.
     Gateway(Option<String>),
     /// Another server, with the status of its answer if that is HTTP.
     Other(Option<u16>),

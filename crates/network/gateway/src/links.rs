@@ -80,9 +80,9 @@ enum Message {
     /// Connect this connection to a destination.
     Open(String, Onward),
     Opened,
-    /// The destination cannot be reached. The connection may be used for another one.
+    /// What a gateway of the last release may send instead of `Failed`.
     Unavailable,
-    /// The same with the cause, for a gateway that has a format.
+    /// The destination cannot be reached. The connection may be used for another one.
     Failed(Cause),
 }
 
@@ -509,12 +509,7 @@ impl Peer {
                         }
                     }
                 }
-                let refusal = match gateway.routes().gateways.get(&self.name) {
-                    Some(peer) if peer.format.is_some() => {
-                        Message::Failed(cause.unwrap_or(Cause::NoReadyPod))
-                    }
-                    _ => Message::Unavailable,
-                };
+                let refusal = Message::Failed(cause.unwrap_or(Cause::NoReadyPod));
                 send(&mut link, &refusal).await.ok()?;
             }
         };

@@ -66,7 +66,7 @@ pub struct Order {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub alarm: Option<Alarm>,
     /// For a sender whose volume is the clone of a snapshot: that has every write before this time.
-    /// It captures the clone once. An older mover does nothing, because `followers` is `None`.
+    /// It captures the clone once.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<Timestamp>,
     /// For the sender of a precopy: no pod can be paused, so only the last pass is a capture.
@@ -88,7 +88,7 @@ pub enum Proof {
     /// Nothing speaks against it, as far as Kubernetes has reported.
     Given,
     /// The sender refreshes and looks for emptied volumes, but commits nothing. The task is
-    /// [`Task::Wait`], so that movers up to version 0.7 do nothing.
+    /// [`Task::Wait`].
     Pending,
 }
 
@@ -152,10 +152,10 @@ pub struct Status {
     /// From a sender: the volumes that look emptied.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub alarm: Option<Alarm>,
-    /// Whether it would notice that. Movers up to version 0.6 do not.
+    /// Whether it would notice that. A node uses no mover that would not.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub guards: bool,
-    /// The [`Order::snapshot`] that it follows. Movers up to version 0.6 know none.
+    /// The [`Order::snapshot`] that it follows.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<Timestamp>,
 }

@@ -15,7 +15,7 @@ use crate::control::User;
 use crate::files::{self, Meta, Tree};
 use crate::index::Hash;
 
-/// Begins a hash that stands for a user and a group. Older senders take it for that of some data.
+/// Begins a hash that stands for a user and a group.
 const MARK: [u8; 8] = *b"owners/1";
 /// The name of a file that exists for a moment.
 const PROBE: &[u8] = b".krake-probe";

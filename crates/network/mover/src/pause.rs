@@ -110,7 +110,8 @@ fn hold(processes: &Processes, mut stream: &TcpStream, limit: Duration) -> Resul
     Ok(())
 }
 
-/// The main processes of the containers beside a sidecar. Sidecars up to version 0.7 do not answer.
+/// The main processes of the containers beside a sidecar. A sidecar stays as it is until the
+/// next rollout of its pod, so it may not know this request.
 pub(crate) fn containers(sidecar: SocketAddr, token: &str) -> Result<Vec<u32>> {
     let stream = TcpStream::connect_timeout(&sidecar, ANSWER_TIME)?;
     stream.set_read_timeout(Some(ANSWER_TIME))?;

@@ -78,7 +78,6 @@ pub(crate) struct Sender {
     index: Index,
     session: Option<Session>,
     is_measured: bool,
-    has_listed: bool,
     guard: Guard,
     /// How long the last pass has read. A pause reads the same files, if they keep changing.
     reading: Duration,
@@ -186,7 +185,6 @@ impl Sender {
             index,
             session: None,
             is_measured: false,
-            has_listed: false,
             guard: Guard::default(),
             reading: Duration::ZERO,
             too_long: None,
@@ -386,9 +384,7 @@ impl Sender {
 
     /// Takes the receiver's index. Files that the old one shows as equal need not be read again.
     fn list(&mut self, session: &mut Session) -> Result<()> {
-        // Only the first attempt is brief, because an older receiver fails it.
-        let is_brief = !std::mem::replace(&mut self.has_listed, true)
-            && session.holdings.committed.is_some()
+        let is_brief = session.holdings.committed.is_some()
             && self.shared.order().is_some_and(|it| it.snapshot.is_some());
         if is_brief {
             let mut counter = Counter(&self.shared, session.link.sockets());

@@ -46,7 +46,7 @@ pub(crate) enum Request {
     Verify(Hash),
     /// Ends the last pass of this stop, once the receiver has the same order.
     Finish(u32),
-    /// As `List`, without the hashes of large files. Movers up to version 0.6 close the link.
+    /// As `List`, without the hashes of large files.
     ListBriefly,
     Compare(Question),
 }

@@ -115,8 +115,7 @@ impl Directory {
         move |from| {
             callable.iter().all(|(namespace, offer)| {
                 let there = self.called(offer, from);
-                let crosses =
-                    || self.outdated(from, there).is_none() && self.hosts(namespace, from);
+                let crosses = || self.hosts(namespace, from);
                 there.is_none_or(|there| there == from)
                     || self.gap(offer, &[], from, there).is_none()
                         && (*namespace == caller || crosses())
@@ -153,7 +152,7 @@ impl Directory {
     /// Whether the backend `at` takes the mirrors of a namespace for the pods of others.
     fn hosts(&self, namespace: &str, at: &str) -> bool {
         let gateway = self.gateways.get(at);
-        gateway.is_some_and(|one| one.knows_calls() && one.admits(namespace))
+        gateway.is_some_and(|one| one.admits(namespace))
     }
 
     /// Whether the backend `own` mirrors a Service of `namespace` for another namespace.
@@ -205,7 +204,7 @@ impl Directory {
                 .filter(|name| name.pod.is_some()),
         );
         let gap = self.gap(callee.offer(), &pods, from, there);
-        gap.or_else(|| self.outdated(from, there)).or_else(|| {
+        gap.or_else(|| {
             if !self.hosts(wanted.namespace, from) {
                 return Some(format!("{from} does not admit namespace {namespace}"));
             }

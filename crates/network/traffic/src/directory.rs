@@ -17,7 +17,7 @@ use krake_workload::possible::Content;
 use crate::doors::Door;
 use crate::duty::Duty;
 use crate::offering::{Offering, Version};
-use crate::routes::{Announcement, CALLS_FORMAT, Destination, Sealed, Several};
+use crate::routes::{Announcement, Destination, Sealed, Several};
 use crate::serving;
 
 /// The name of the gateway of a backend, which is also its label in the zone.
@@ -37,7 +37,7 @@ pub struct Gateway {
     pub labels: BTreeMap<String, String>,
     /// Whether its node has not heard from it for a long time.
     pub is_silent: bool,
-    /// Whether it has missed its last polls. Older nodes do not say so.
+    /// Whether it has missed its last polls.
     pub is_stopped: bool,
     /// The namespaces that its backend admits. Empty means all.
     pub admitted: Vec<String>,
@@ -46,11 +46,6 @@ pub struct Gateway {
 impl Gateway {
     pub(crate) fn admits(&self, namespace: &str) -> bool {
         self.admitted.is_empty() || self.admitted.iter().any(|one| one == namespace)
-    }
-
-    /// Whether it and its node know calls between namespaces, and the names of pods.
-    pub(crate) fn knows_calls(&self) -> bool {
-        self.announcement.format >= Some(CALLS_FORMAT)
     }
 }
 

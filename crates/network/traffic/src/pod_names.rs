@@ -37,18 +37,11 @@ pub(crate) fn unready(
 }
 
 impl Directory {
-    /// Whether the pods of an application have their names at the backend `own`. An older gateway
-    /// could not say which of them are ready.
-    pub(crate) fn names_pods(&self, app: &App, own: &str) -> bool {
-        let mut copies = app.serving.iter();
-        copies.all(|there| self.outdated(own, Some(there)).is_none())
-    }
-
-    /// The pods of a mirror at the backend `own`. `ports` gives the ports of a name.
+    /// The pods of a mirror. `ports` gives the ports of a name.
     pub(crate) fn mirrored_pods(
         &self,
         (namespace, app, service): (&str, &App, &Service),
-        (own, poll): (&str, &Poll),
+        poll: &Poll,
         ports: impl Fn(&str) -> Vec<MirrorPort>,
     ) -> BTreeMap<String, MirrorPod> {
         let mirrored = |pod: &String| {
@@ -63,7 +56,6 @@ impl Directory {
             (pod.clone(), MirrorPod { ports, resolves })
         };
         let pods = service.pod_names.offered.iter();
-        let pods = pods.filter(|_| self.names_pods(app, own));
         let mut pods: BTreeMap<String, MirrorPod> = pods.map(mirrored).collect();
         // While all of them restart or move, a connection had better wait at the gateway. Clients
         // would remember that a name does not exist.

@@ -410,18 +410,9 @@ impl Directory {
                         "{pod} has no name at other sites, because only the first {PODS_MAX} pods of a headless Service have one"
                     ))
                 }
-                None => self.outdated(from, there),
+                None => None,
             },
         }
-    }
-
-    /// Names the one of two gateways that knows neither other namespaces nor single pods.
-    pub(crate) fn outdated(&self, from: &str, there: Option<&str>) -> Option<String> {
-        let is_old = |at: &&str| self.gateways.get(*at).is_some_and(|one| !one.knows_calls());
-        let old = [from].into_iter().chain(there).find(is_old)?;
-        Some(format!(
-            "the node or the gateway of {old} is older than 0.6.0: its operator has to upgrade both"
-        ))
     }
 
     /// What would not work if an application were stored like this. `backends` are those at which

@@ -20,8 +20,7 @@ pub const PATH: &str = "/v1/gateways";
 /// the parent zone, too.
 pub const PROOF_LABEL: &str = "_delegated.";
 
-/// The first [`Announcement::format`] with calls between namespaces, names of pods, challenges,
-/// affinity, and the causes of failures.
+/// The value of [`Announcement::format`].
 pub const CALLS_FORMAT: u32 = 1;
 /// Parts the id of a destination from the namespace of a caller: see [`on_behalf_of`].
 const CALLER: char = '@';
@@ -72,8 +71,7 @@ pub struct Announcement {
     pub pods: Option<IpAddr>,
     /// The ingress controller of its backend, for HTTP and for TLS.
     pub ingress: BTreeMap<Protocol, SocketAddr>,
-    /// The newest format of routes that it knows. A node of 0.5.0 drops this field, so in the
-    /// catalog it also speaks for the node.
+    /// The format of routes that it knows. Nodes of the last release require it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub format: Option<u32>,
     /// Whether it orders certificates.
@@ -122,7 +120,7 @@ pub struct Poll {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub answered: Option<BTreeSet<String>>,
     /// The result of its last connection to some addresses of each of [`Local::probed`]. `None` if
-    /// it is too old to try them.
+    /// it has not tried any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub probed: Option<BTreeMap<SocketAddr, ServedState>>,
     /// The last address that it has refused lately because it is not a pod's of any namespace.

@@ -9,7 +9,7 @@ use krake_spec::expose::Entrance;
 use krake_workload::services::Service;
 
 use crate::claims::service_port;
-use crate::directory::{App, Apps, Directory, Gateway};
+use crate::directory::{App, Apps, Directory};
 use crate::namespace::{Offer, Withheld, kept_at, offers, published};
 use crate::offering::Offering;
 use crate::pod_names::{has_pod, unready};
@@ -158,7 +158,7 @@ impl Directory {
                     is_headless: service.direct_ports.is_some(),
                     has_other_callers: needed.has_other_callers,
                     ports: ports(&service.name),
-                    pods: self.mirrored_pods((namespace, app, service), (own, poll), ports),
+                    pods: self.mirrored_pods((namespace, app, service), poll, ports),
                     is_elsewhere: self.leads_elsewhere(app, &service.name, own, has_pods),
                 };
                 mirrors.insert((namespace.clone(), service.name.clone()), mirror);
@@ -181,8 +181,6 @@ impl Directory {
         };
         let announced = routes.gateways.get(own).cloned().unwrap_or_default();
         let (ports, mut local) = (self.public_ports(), Local::default());
-        // An older gateway would not find the destination of an id with a group.
-        let knows_groups = self.gateways.values().all(Gateway::knows_calls);
         let endpoints = |app: &App, service: &str, port: u16| {
             let found = wiring?.endpoints.get(&(app.uid, service.to_owned(), port));
             found.cloned()
@@ -227,8 +225,7 @@ impl Directory {
                         .filter(|_| has_ingress(wiring, app, own))
                         .map(|address| vec![*address]),
                 });
-                let mut to = host.destination();
-                to.affinity &= knows_groups;
+                let to = host.destination();
                 let way = host.way(port, add((host.name, app), part, to, here));
                 let ways = routes.hosts.entry(host.host).or_default();
                 if ways.iter().all(|known| known.to != way.to) {
@@ -246,13 +243,11 @@ impl Directory {
                 for pod in [None].into_iter().chain(pods) {
                     let host = pod
                         .map_or_else(|| service.name.clone(), |pod| pod_name(pod, &service.name));
-                    let is_mirrored = is_needed
-                        && announced.pods.is_some()
-                        && (pod.is_none() || self.names_pods(app, own));
+                    let is_mirrored = is_needed && announced.pods.is_some();
                     for (port, _) in &service.ports {
                         let to = Destination {
                             offered_to: service.offer_to.clone(),
-                            affinity: service.has_affinity && knows_groups,
+                            affinity: service.has_affinity,
                             ..app.having(|copy| serves(copy, &service.name, *port, pod))
                         };
                         let part = format!("pods/{host}:{port}");

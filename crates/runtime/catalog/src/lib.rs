@@ -6,7 +6,6 @@ pub mod catalog;
 pub mod clock;
 pub mod controller;
 pub mod custom;
-pub mod formats;
 pub mod frozen;
 pub mod kinds;
 pub mod level;

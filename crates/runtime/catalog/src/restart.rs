@@ -1,6 +1,6 @@
 //! The announcement of a node that is stopped in order, so that its applications wait for it.
 //!
-//! It is an annotation of the Node object, which nodes of earlier versions ignore. It names the
+//! It is an annotation of the Node object. It names the
 //! start of the node that it ends, so the first report of the next start makes it void.
 
 use std::time::Duration;

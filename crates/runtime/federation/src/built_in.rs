@@ -17,7 +17,7 @@ use krake_node_catalog::clock::now;
 use krake_node_catalog::controller::{self, ALL, Queue, Reconciler, Requeue};
 use krake_node_catalog::kinds::access::CLUSTER_ROLES;
 use krake_node_catalog::kinds::{DEFAULTS_NAME, GROUP, METRICS, PLACEMENT_DEFAULTS, VERSION};
-use krake_node_catalog::{formats, records};
+use krake_node_catalog::records;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -34,8 +34,7 @@ struct BuiltIn {
     queue: Queue<&'static str>,
 }
 
-/// Writes the objects that are missing whenever this node leads the meta group. Members that do not
-/// read such objects have none.
+/// Writes the objects that are missing whenever this node leads the meta group.
 pub fn start(federation: &Federation) {
     let built_in = BuiltIn {
         federation: federation.clone(),
@@ -64,10 +63,10 @@ impl Reconciler for BuiltIn {
 
     async fn reconcile(&self, _: &Self::Key) -> anyhow::Result<Requeue> {
         let (federation, catalog) = (&self.federation, &self.federation.catalog);
-        let is_due = |format| catalog.leads(GroupId::META) && federation.all_read(format);
-        let metrics = is_due(formats::METRICS).then(|| missing(federation));
-        let roles = is_due(formats::ACCESS).then(|| roles(federation));
-        let missing = metrics.into_iter().chain(roles).flatten();
+        if !catalog.leads(GroupId::META) {
+            return Ok(Requeue::default());
+        }
+        let missing = missing(federation).into_iter().chain(roles(federation));
         let missing: Vec<Operation> = missing.take(OBJECTS_MAX).collect();
         if !missing.is_empty() {
             catalog.propose(GroupId::META, missing).await?;

@@ -466,10 +466,18 @@ impl DataDir {
     /// # Errors
     /// When the file cannot be read or written.
     pub fn raise_level(&self, level: u32) -> Result<u32, DataDirError> {
+        let level = level.max(self.level()?);
+        self.set_level(level).map(|()| level)
+    }
+
+    /// The level of the directory.
+    ///
+    /// # Errors
+    /// When the file cannot be read.
+    pub fn level(&self) -> Result<u32, DataDirError> {
         let stored = self.read("VERSION")?;
         let stored = stored.and_then(|bytes| String::from_utf8(bytes).ok()?.trim().parse().ok());
-        let level = level.max(stored.unwrap_or(level::FIRST));
-        self.set_level(level).map(|()| level)
+        Ok(stored.unwrap_or(level::FIRST))
     }
 
     /// The path of the directory.

@@ -13,11 +13,11 @@ use std::time::Duration;
 
 use krake_access::identity::NodeApi;
 use krake_gossip::Network;
-use krake_model::{AppKey, Genesis, GroupId, NodeId, Revision};
+use krake_model::{AppKey, Genesis, NodeId, Revision};
 use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::kinds::spec_of;
+use krake_node_catalog::records;
 use krake_node_catalog::sealed::{Seals, Verified};
-use krake_node_catalog::{formats, records};
 use krake_spec::definitions::Definitions;
 use krake_spec::metrics_of;
 use parking_lot::Mutex;
@@ -54,6 +54,8 @@ pub struct Federation {
     pub traffic: Arc<traffic::Traffic>,
     /// The sealed namespaces that this node holds.
     pub seals: Arc<Seals>,
+    /// Why this node only waits: the federation is below the lowest level that it works at.
+    pub pause: Arc<Mutex<Option<String>>>,
 }
 
 impl std::fmt::Debug for Federation {
@@ -89,22 +91,9 @@ impl Federation {
         users.collect()
     }
 
-    /// Whether all members read a format, such as [`formats::REPORT_4`].
-    pub fn all_read(&self, format: &str) -> bool {
-        self.committed().formats.contains(format)
-    }
-
     /// Whether applications move to make room for others.
     pub fn exchanges(&self) -> bool {
         self.committed().exchanges()
-    }
-
-    /// The sites whose nodes do not read a format.
-    pub fn not_reading(&self, format: &str) -> Vec<String> {
-        let readers = formats::readers(format, &self.node_objects());
-        let members = self.catalog.members().into_iter();
-        let old = members.filter(|member| !readers.contains(&member.node));
-        old.map(|member| member.site.name).collect()
     }
 
     /// How clients reach the node of each site.
@@ -121,16 +110,6 @@ impl Federation {
             (site.node != self.own).then(|| (site.node, Duration::from_millis(millis as u64)))
         });
         times.collect()
-    }
-
-    /// Whether users and roles are in use: all members know them, or once did.
-    pub fn has_access(&self) -> bool {
-        let role = krake_node_catalog::records::object_key(
-            krake_node_catalog::kinds::access::CLUSTER_ROLES,
-            "",
-            "view",
-        );
-        self.all_read(formats::ACCESS) || self.catalog.get(GroupId::META, &role).is_some()
     }
 
     /// The nodes of sites that are leaving.

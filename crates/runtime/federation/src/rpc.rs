@@ -27,11 +27,10 @@ pub enum Request {
     Reserve(Reserve),
     /// To an owner: JSON of [`krake_node_catalog::records::CopyReport`]s.
     Copies(Vec<Vec<u8>>),
-    /// To any member: list the members.
-    Members,
-    /// Like [`Request::Replace`], but without the lost replica id. Nodes of the previous version
-    /// send it.
-    Readmit,
+    /// Never sent. It keeps the numbers of the later variants.
+    Unused2,
+    /// The same.
+    Unused3,
     /// To any member: do its groups know that this node gives its votes away? The answer is
     /// [`Reply::Noted`].
     GivesVotes(NodeId),
@@ -39,13 +38,12 @@ pub enum Request {
     /// this one. If several members get the request, or one gets it twice, still only one id is
     /// given out.
     Replace(u64),
-    /// Like [`Request::Members`], but the reply also has the incarnation of the federation.
+    /// To any member: list the members. The answer is [`Reply::MembersOf`].
     MembersOf,
     /// To a site: would it reserve this capacity now? The answer is that to [`Request::Reserve`],
-    /// but nothing is reserved. Only for members that read [`krake_node_catalog::formats::ASK_ROOM`].
+    /// but nothing is reserved.
     AskRoom(Reserve),
-    /// To a site: reserve this capacity on these terms. This and all further requests are only for
-    /// members that read [`krake_node_catalog::formats::EXCHANGE`].
+    /// To a site: reserve this capacity on these terms.
     Bid(Reserve, Terms),
     /// To a site: give up a reservation.
     Release(Release),
@@ -61,40 +59,37 @@ pub enum Request {
     /// [`Reply::Noted`].
     Stay(AppKey, AppKey),
     /// To a site: which of its backends have all these claims for the application? The answer is
-    /// [`Reply::Backends`]. Only for members that read [`krake_node_catalog::formats::VOLUMES`].
+    /// [`Reply::Backends`].
     FindClaims(AppKey, Vec<String>),
-    /// To a site: what is wrong with its backends? The answer is [`Reply::Findings`]. Only for
-    /// members that read [`krake_node_catalog::formats::VOLUMES`].
+    /// To a site: what is wrong with its backends? The answer is [`Reply::Findings`].
     CheckBackends,
     /// To a site: what is wrong with its gateways? The answer is [`Reply::Findings`]. Only for
     /// members that have a gateway.
     CheckGateways,
     /// Like [`Request::Bid`], for an application that must not share the site with these others of
-    /// its namespace. Only from level 2.
+    /// its namespace.
     BidApart(Reserve, Terms, Vec<String>),
     /// To a node: which is the highest level that its program knows? The answer is
-    /// [`Reply::NewestLevel`], or an error from a program that knows at most level 2.
+    /// [`Reply::NewestLevel`].
     NewestLevel,
     /// To a site: what have its gateways counted for this application? The answer is
-    /// [`Reply::Traffic`], or an error from an older program.
+    /// [`Reply::Traffic`].
     AskTraffic(AppKey),
     /// To a holder of a sealed namespace: the JSON of a question. The answer is [`Reply::Sealed`].
-    /// Only from level 3.
     Sealed(Vec<u8>),
     /// To a node: which members does it reach only through a relay? The answer is
-    /// [`Reply::Relayed`], or an error from an older program.
+    /// [`Reply::Relayed`].
     Relayed,
     /// To a site: take this ticket into a queue, or renew it. A new one has the manifests as JSON.
-    /// The answer is [`Reply::Standing`]. [`Request::Release`] returns it. Only from level 4.
+    /// The answer is [`Reply::Standing`]. [`Request::Release`] returns it.
     Ticket(Ticket, Option<Vec<u8>>),
     /// To the owner of an application, from a site's queue. [`Reply::Noted`] says whether the owner
-    /// acts on it. Only from level 4.
+    /// acts on it.
     Call(AppKey, Call),
-    /// Like [`Request::Reserve`], for a Job that comes only for the site's demand for power. Only
-    /// sites that know this request report a demand.
+    /// Like [`Request::Reserve`], for a Job that comes only for the site's demand for power.
     ForDemand(Reserve),
     /// To a node: who answers at the public addresses of the asking site's gateways? The answer is
-    /// [`Reply::Doubts`], or an error from an older program.
+    /// [`Reply::Doubts`].
     TryGateways,
 }
 
@@ -111,8 +106,8 @@ pub enum Reply {
     /// The reports were noted. For each of them, this says whether the node owns the application.
     /// It also answers [`Request::GivesVotes`].
     Noted(Vec<bool>),
-    /// The members that this node knows.
-    Members(Vec<Member>),
+    /// Never sent. It keeps the numbers of the later variants.
+    Unused3,
     /// The request could not be understood or handled.
     Error {
         /// Why.
@@ -197,15 +192,14 @@ pub struct Release {
 /// A request from a node that need not be a member.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Knock {
-    /// Asks to join the federation.
+    /// The first offer of a node of the last release, which is always too low.
     Join(Box<JoinRequest>),
     /// Asks whether this node has left. A member that was away may not know.
     Standing,
-    /// Asks to join, with a level that the node knows. It is sent after the level below was
-    /// refused, so no member of an earlier version gets it.
+    /// Asks to join, with a level that the node knows.
     JoinAt(Box<JoinRequest>, u32),
     /// Asks whether the ports of a node that is about to join can be reached. The answer is
-    /// [`JoinReply::Ports`], or an error from an older program.
+    /// [`JoinReply::Ports`].
     TryPorts(Box<PortTrial>),
 }
 
@@ -346,8 +340,6 @@ mod tests {
             &Request::Copies(vec![b"{}".to_vec()]),
             "0101000000010000000000000002000000000000007b7d",
         );
-        is(&Request::Members, "0102000000");
-        is(&Request::Readmit, "0103000000");
         is(
             &Request::GivesVotes(node(2)),
             "01040000000202020202020202020202020202020202020202020202020202020202020202",
@@ -363,16 +355,6 @@ mod tests {
         is(
             &Reply::Noted(vec![true, false]),
             "010200000002000000000000000100",
-        );
-        is(
-            &Reply::Members(vec![member()]),
-            concat!(
-                "010300000001000000000000000202020202020202020202020202020202020202020202020202020202",
-                "020202030000000000000004000000000000006f736c6f030000000000000075696f0400000000000000",
-                "4f736c6f02000000000000004e4f03000000000000004e4f310000000000c04d40000000000080254001",
-                "000000000000000400000000000000746965720400000000000000676f6c640100000000000000160000",
-                "00000000002f6970342f31302e302e302e312f7463702f343030317be897b69a010000"
-            ),
         );
         let message = "no".to_owned();
         is(&Reply::Error { message }, "010400000002000000000000006e6f");

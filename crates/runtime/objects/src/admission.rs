@@ -35,13 +35,11 @@ use krake_kube_api::{Admission, ApiError, Cause, Hold, Kind, Registry};
 use krake_kube_kinds::object::{name, text};
 use krake_model::decision::Target;
 use krake_model::kinds::{CRDS, descriptor};
-use krake_model::plain::TEMPLATE;
 use krake_model::plain::{is_custom_group, kind_of_plural};
 use krake_model::{AppKey, GroupId};
 use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::kinds::{METRICS, PLACEMENT_DEFAULTS};
-use krake_node_catalog::level::Feature;
-use krake_node_catalog::{formats, frozen, records, volumes};
+use krake_node_catalog::{frozen, records, volumes};
 use krake_node_federation::federation::Federation;
 use krake_spec::Defaults;
 use krake_workload::data::Claims;
@@ -102,9 +100,7 @@ impl Class {
             PLACEMENT_DEFAULTS => Self::PlacementDefaults,
             volumes::PLURAL => Self::Volume,
             plural if kind_of_plural(plural).is_some() => Self::Plain,
-            plural if descriptor(plural).is_some_and(|one| one.format == Some(formats::ACCESS)) => {
-                Self::Access
-            }
+            plural if descriptor(plural).is_some_and(|one| one.is_for_access) => Self::Access,
             _ => Self::ReadOnly,
         }
     }
@@ -204,7 +200,6 @@ impl Checks {
     pub async fn run(&self, mut write: Write<'_>) -> Result<(), ApiError> {
         rbac::permissions(&write)?;
         frozen::check(self.catalog(), write.kind, write.object).await?;
-        self.level(&write).await?;
         self.schema(&mut write)?;
         self.contents(&mut write).await?;
         self.note_job(&mut write);
@@ -225,39 +220,12 @@ impl Checks {
         read.map_err(|error| read_error(&error))
     }
 
-    /// Refuses kinds and fields that a member may be too old for.
-    async fn level(&self, write: &Write<'_>) -> Result<(), ApiError> {
-        use Class::*;
-        let require = |feature: Feature, what: &str| match feature.is_allowed(self.catalog()) {
-            true => Ok(()),
-            false => Err(ApiError::forbidden(format!("a {what} {}", feature.needs()))),
-        };
-        match write.class() {
-            Plain if write.kind.kind == TEMPLATE => {
-                return require(Feature::PodTemplates, TEMPLATE);
-            }
-            Plain | Custom => return require(Feature::PlainObjects, "plain object"),
-            Definition => {
-                // The level may have risen a moment ago.
-                self.catch_up(&[GroupId::META]).await?;
-                return require(Feature::CustomResources, &write.kind.kind);
-            }
-            Metric | PlacementDefaults if !self.federation.all_read(formats::METRICS) => {
-                return Err(ApiError::forbidden(metrics::TOO_EARLY));
-            }
-            Access => self.access_level(write).await?,
-            Application | Metric | PlacementDefaults | Namespace | Site | Volume | ReadOnly => {}
-        }
-        write.refuse(moves::check_level(&self.federation, &write.kind.plural, write.object).err())
-    }
-
     /// Checks the form and the size of an object. The later checks rely on these limits.
     fn schema(&self, write: &mut Write<'_>) -> Result<(), ApiError> {
         use Class::*;
         let rules = Rules {
             definitions: self.federation.definitions(),
             defaults: &self.defaults,
-            all_read: &|format| self.federation.all_read(format),
         };
         match write.class() {
             Application => {
@@ -281,11 +249,11 @@ impl Checks {
     async fn contents(&self, write: &mut Write<'_>) -> Result<(), ApiError> {
         use Class::*;
         let has_quota = || self.store.quotas.apply_to(write.namespace());
-        write.refuse(ignored::check(self.catalog(), has_quota, write.old, write.object).err())?;
+        write.refuse(ignored::check(has_quota, write.old, write.object).err())?;
         write.refuse(sealed::fault(write))?;
         match write.class() {
             Application => {
-                if let Some(caller) = Caller::current().filter(|_| self.federation.has_access()) {
+                if let Some(caller) = Caller::current() {
                     rbac::sign(write.object, write.old, &caller.principal.name);
                 }
                 let (namespace, name) = plain::names(write.object);
@@ -293,16 +261,7 @@ impl Checks {
                 let history = || Some(self.catalog().read(&key)?.0);
                 restricted::note_earlier(write.old.unwrap_or(&Value::Null), write.object, history);
                 write.refuse(moves::check(&self.federation, write).err())?;
-                write.refuse(jobs::new_fault(
-                    self.catalog(),
-                    write.before(),
-                    write.object,
-                ))?;
-                write.refuse(traffic::early_offer(
-                    &self.federation,
-                    write.before(),
-                    write.object,
-                ))
+                write.refuse(jobs::new_fault(write.before(), write.object))
             }
             Plain | Custom => self.plain_contents(write),
             Definition => self.definition_contents(write).await,

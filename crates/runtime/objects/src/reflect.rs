@@ -19,7 +19,6 @@ use krake_node_catalog::custom;
 use krake_node_catalog::frozen::{self, Stage};
 use krake_node_catalog::kinds::event;
 use krake_node_catalog::kinds::views::{self, Placement};
-use krake_node_catalog::level::Feature;
 use krake_node_catalog::records::{self, APPLICATIONS, CopyReport, ReportedState};
 use krake_owner::status::EventDraft;
 use krake_plain::reflect::{Changes, Namespace, SiteCopy, Standing, Warning, reflect};
@@ -331,8 +330,6 @@ impl Reflector {
             .filter(|one| one.outcome == Outcome::Unplaceable);
         let reason = failed.map(|one| one.reason.clone());
         let namespace = Namespace {
-            notes_sites: Feature::Batches.is_allowed(&self.catalog),
-            notes_attempts: Feature::Work.is_allowed(&self.catalog),
             repeats_jobs: AppView::of_spec(&spec).repeats_jobs(),
             ended: &status.completed_jobs,
             failed: &status.failed_jobs,

@@ -8,7 +8,7 @@ use krake_model::{AppKey, ApplicationSpec, GroupId, Revision, Timestamp, Viewed 
 use krake_node_catalog::catalog::{self, Catalog};
 use krake_node_catalog::kinds::views::Placement;
 use krake_node_catalog::kinds::{spec_of, unsupported};
-use krake_node_catalog::level::Feature;
+use krake_node_catalog::level;
 use krake_node_catalog::{records, volumes};
 use krake_node_federation::federation::Federation;
 use krake_owner::slots::Slots;
@@ -72,13 +72,7 @@ impl Loaded {
         self.app.unlisted = volumes::unlisted(catalog, app, &self.app.outline.claims);
         self.app.kept = volumes::usable(catalog, app);
         self.app.unowned = volumes::unowned(catalog, &app.namespace);
-        self.app.may_use_kept = Feature::KeptStandby.is_allowed(catalog);
-        self.app.may_hold = Feature::HeldCaptures.is_allowed(catalog);
-        self.app.is_upgraded = Feature::Unreleased.is_allowed(catalog);
-        self.app.may_wait = Feature::WaitingJobs.is_allowed(catalog);
-        self.app.may_queue = Feature::Batches.is_allowed(catalog);
-        // Older sites call an operator's Job ready while it runs, which would look like its end.
-        self.app.needs.has_only_jobs &= Feature::Work.is_allowed(catalog);
+        self.app.is_upgraded = level::is_newest(catalog);
         let assign_key = records::assign_key(app);
         let placement = catalog.entry(&records::placement_key(app));
         let revision = |entry: Option<&Entry>| entry.map(|entry| entry.modified);

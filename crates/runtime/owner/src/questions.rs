@@ -10,7 +10,6 @@ use krake_model::decision::Target;
 use krake_model::legacy::GIVEN_UP;
 use krake_model::{AppKey, DecisionRecord};
 use krake_node_catalog::clock::steady_now;
-use krake_node_catalog::formats;
 use krake_node_federation::rpc::client::ask_within;
 use krake_node_federation::rpc::{Reply, Request, Reserve};
 use krake_owner::bursts::Urgency;
@@ -157,7 +156,6 @@ impl Question {
     /// Asks the site to reserve capacity, on these terms if there are any.
     pub(super) async fn ask(&mut self, terms: Option<Terms>, time: Duration) -> Answer {
         let inner = &self.owner.inner;
-        let terms = terms.filter(|_| inner.federation.all_read(formats::EXCHANGE));
         let manifests = std::mem::take(&mut self.request.manifests);
         let (request, apart) = (
             Reserve {

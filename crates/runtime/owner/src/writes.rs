@@ -16,7 +16,6 @@ use krake_node_catalog::catalog::{Catalog, Limit, as_read, put};
 use krake_node_catalog::clock::now;
 use krake_node_catalog::kinds::event;
 use krake_node_catalog::kinds::views::Placement;
-use krake_node_catalog::level::Feature;
 use krake_node_catalog::records::{
     self, Assigned, DecisionSummary, HISTORY_MAX, PlacementStatus, Tombstone,
 };
@@ -60,9 +59,7 @@ impl Owner {
     /// The part of a decision that the catalog keeps.
     fn to_store(&self, loaded: &Loaded, decision: &DecisionRecord) -> DecisionRecord {
         let (mut stored, pinned) = (decision.clone(), loaded.app.pinned());
-        if Feature::ShortDecisions.is_allowed(self.catalog()) {
-            summarize(&mut stored, BEST_STORED, pinned);
-        }
+        summarize(&mut stored, BEST_STORED, pinned);
         shorten(&mut stored, pinned);
         stored
     }
@@ -157,13 +154,9 @@ impl Owner {
         object["status"] = json!(after);
         let mut operations = vec![records::app_key(app).put(&object, as_read(Some(&loaded.entry)))];
         let has_new_copies = loaded.placement.is_some() && before.copies != after.copies;
-        if decision.is_some()
-            || has_new_copies && !Feature::SeparateCopies.is_allowed(self.catalog())
-        {
+        if let Some(decision) = decision {
             let mut placement = loaded.placement();
-            if let Some(decision) = decision {
-                push_decision(&mut placement.status, self.to_store(loaded, decision));
-            }
+            push_decision(&mut placement.status, self.to_store(loaded, decision));
             operations.extend(put_placement(loaded, placement, &after));
         } else if has_new_copies {
             operations.push(records::copies_key(app).put(&after.copies, Expect::Any));

@@ -22,7 +22,6 @@ use krake_model::ids::is_dns_label;
 use krake_model::{GroupId, Viewed as _};
 use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::frozen::{self, Freeze, Stage};
-use krake_node_catalog::level::Feature;
 use krake_node_catalog::records::{self, Home, Key};
 use krake_node_catalog::sealed::Holding;
 use krake_node_federation::federation::Federation;
@@ -149,9 +148,6 @@ impl Adoptions {
         }
         let _turn = self.turn.lock().await;
         self.catch_up(&Catalog::all_groups(catalog.shards)).await?;
-        if !Feature::Adoption.is_allowed(catalog) {
-            return Ok(Plan::refused(format!("this {}", Feature::Adoption.needs())));
-        }
         if self.federation.seals.holders(catalog, namespace).is_some() {
             return Ok(Plan::refused("it is sealed".to_owned()));
         }

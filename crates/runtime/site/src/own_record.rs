@@ -11,7 +11,6 @@ use krake_consensus::Expect;
 use krake_driver::Inventory;
 use krake_model::GroupId;
 use krake_model::real_names::RealNames;
-use krake_node_catalog::formats::READS;
 use krake_node_catalog::kinds::DECIDED;
 use krake_node_catalog::records;
 use krake_node_federation::federation::Federation;
@@ -100,7 +99,6 @@ async fn try_publish(
                 spec["backends"] = backends;
             }
         } else {
-            spec["reads"] = json!(READS);
             spec["api"] = json!(api);
             spec["level"] = level.into();
         }

@@ -10,15 +10,11 @@ use krake_config::{Config, PowerConfig};
 use krake_metric_sources::ask::{Answers, Measured};
 use krake_metric_sources::config::MetricSource;
 use krake_metric_sources::units;
-use krake_metric_sources::values::{OWN, SourceState, Values};
+use krake_metric_sources::values::{SourceState, Values};
 use krake_model::forecast::Forecast;
-use krake_model::metric::default_definitions;
-use krake_model::report::{
-    BackendReport, METRICS_MAX_OF_ALL, RTTS_MAX, Reading, RoomReport, SiteReport,
-};
+use krake_model::report::{BackendReport, METRICS_MAX, RTTS_MAX, RoomReport, SiteReport};
 use krake_model::{NodeId, Resources, SignedReport};
 use krake_node_catalog::clock::now;
-use krake_node_catalog::formats;
 use krake_node_federation::datadir::Identity;
 use krake_node_federation::federation::Federation;
 use krake_savings::Hour;
@@ -36,8 +32,7 @@ const MESSAGE_CHARS_MAX: usize = 500;
 const LOOK: Duration = Duration::from_millis(250);
 
 /// How long the first report waits for the answers of the site's clusters and metric sources.
-/// Owners of version 0.1.0 take a cluster that has not been asked yet for a silent one, and move
-/// its applications. And a restart should not make the site lose its metrics for a moment.
+/// A restart should not make the site lose its metrics for a moment.
 const FIRST_ANSWER: Duration = Duration::from_secs(5);
 
 /// Builds and publishes reports.
@@ -65,25 +60,6 @@ fn in_turns(
     let turns = rtts.len().div_ceil(RTTS_MAX).max(1) as u64;
     let first = (sequence % turns) as usize * RTTS_MAX;
     rtts.iter().skip(first).take(RTTS_MAX)
-}
-
-/// Leaves out the operator's last metrics by name, if earlier versions would refuse the report for
-/// their number.
-fn leave_out_the_last(
-    metrics: &mut BTreeMap<String, f64>,
-    readings: &mut BTreeMap<String, Reading>,
-) {
-    let built_in = default_definitions();
-    let given = metrics.keys().chain(readings.keys());
-    let names: BTreeSet<String> = given.cloned().chain(OWN.map(str::to_owned)).collect();
-    let own = names.iter().filter(|name| !built_in.contains_key(*name));
-    for name in own
-        .rev()
-        .take(names.len().saturating_sub(METRICS_MAX_OF_ALL))
-    {
-        metrics.remove(name);
-        readings.remove(name);
-    }
 }
 
 impl std::fmt::Debug for Reporter {
@@ -240,15 +216,7 @@ impl Reporter {
     fn build(&self, boot: u64, sequence: u64) -> SiteReport {
         let values = self.values();
         let mut metrics = values.metrics();
-        let tells_readings = self.federation.all_read(formats::METRICS);
-        let mut readings = if tells_readings {
-            values.readings()
-        } else {
-            BTreeMap::new()
-        };
-        if !self.federation.all_read(formats::MORE_METRICS) {
-            leave_out_the_last(&mut metrics, &mut readings);
-        }
+        let readings = values.readings();
         let rtts = match self.plays_distances {
             true => self.federation.usual_rtts(),
             false => self.federation.network.rtts(),
@@ -261,7 +229,6 @@ impl Reporter {
             .or_insert(median.as_secs_f64() * 1000.0);
         let mut backends = BTreeMap::new();
         let mut rooms = BTreeMap::new();
-        let tells_rooms = self.federation.all_read(formats::REPORT_4);
         let mut prices = BTreeMap::new();
         let tells_prices = self.federation.exchanges();
         let (mut total_cpu, mut free_cpu) = (0, 0);
@@ -288,7 +255,6 @@ impl Reporter {
                 },
             };
             if let Ok(inventory) = &*backend.inventory.lock()
-                && tells_rooms
                 && backend.driver.capabilities().exchanges
             {
                 let room = RoomReport {
@@ -308,7 +274,7 @@ impl Reporter {
             metrics.entry("load".to_owned()).or_insert(load);
         }
         let power = self.agent.power.metrics();
-        if metrics.len() + power.len() <= METRICS_MAX_OF_ALL {
+        if metrics.len() + power.len() <= METRICS_MAX {
             metrics.extend(power);
         }
         SiteReport {
@@ -339,9 +305,6 @@ impl Reporter {
     }
 
     fn forecasts(&self, values: &Values) -> BTreeMap<String, Forecast> {
-        if !self.federation.all_read(formats::REPORT_8) {
-            return BTreeMap::new();
-        }
         let mut forecaster = self.forecaster.lock();
         let mut all = forecaster.forecasts(&self.federation, values, now());
         // The site acts only on a published schedule.
@@ -353,33 +316,11 @@ impl Reporter {
 
     /// How long the backends that do not answer have been silent, in milliseconds.
     fn silences(&self) -> BTreeMap<String, u64> {
-        if !self.federation.all_read(formats::REPORT_7) {
-            return BTreeMap::new();
-        }
         let backends = self.agent.backends().iter();
         let silences = backends.filter_map(|backend| {
             let since = (*backend.silent_since.lock())?;
             Some((backend.name.clone(), since.elapsed().as_millis() as u64))
         });
         silences.collect()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_report_for_earlier_versions_has_no_more_metrics_than_they_take() {
-        let left = |own: usize| {
-            let own = (0..own).map(|number| format!("m{number:02}"));
-            let names = own.chain(["price".to_owned(), "load".to_owned()]);
-            let mut metrics = names.map(|name| (name, 1.0)).collect();
-            leave_out_the_last(&mut metrics, &mut BTreeMap::new());
-            metrics.into_keys().collect::<Vec<String>>()
-        };
-        // The node adds `latency`.
-        assert_eq!(left(61).len(), 63);
-        assert_eq!(left(63), left(61));
     }
 }

@@ -26,7 +26,7 @@ use krake_workload::shipped::has_ended;
 use krake_kube_api::{ApiError, Cause, Freshness, Store as _};
 use krake_model::Viewed as _;
 use krake_node_catalog::kinds::access::QUOTAS;
-use krake_node_catalog::{formats, records, volumes};
+use krake_node_catalog::{records, volumes};
 use krake_node_objects::store::write_error;
 use krake_node_site::dependents::Origin;
 use krake_node_site::pods::{Order, require_controller};
@@ -248,12 +248,12 @@ impl Call<'_> {
         order: &Order,
     ) -> Result<Value, ApiError> {
         let (parts, of, site) = (&self.shared.parts, self.mirror.of, &origin.site);
-        if let (false, Some(pending)) = (order.dry_run, &self.admitted.audit) {
+        if !order.dry_run {
             let size = order.storage.as_ref().map(|size| format!(", to {size}"));
             let record = Record {
                 name: name.to_owned(),
                 detail: format!("at {site}: uid {}{}", order.uid, size.unwrap_or_default()),
-                ..pending.clone()
+                ..self.admitted.audit.clone()
             };
             let recorded = parts.trail.commit(record).await;
             recorded.map_err(|error| write_error(&error))?;
@@ -289,9 +289,6 @@ impl Call<'_> {
         let why = answer["message"].as_str().unwrap_or_default();
         Err(match code {
             200 => return Ok(answer),
-            400 if self.is_for_pods() => ApiError::method_not_allowed(format!(
-                "the krake-node of {site} is too old to change pods: ask its operator to upgrade it"
-            )),
             403 => ApiError::forbidden(why),
             404 => ApiError::not_found(of.group(), plural, name),
             405 => ApiError::method_not_allowed(why),
@@ -307,15 +304,10 @@ impl Call<'_> {
         object: &Value,
         options: &Value,
     ) -> Result<Value, ApiError> {
-        let (federation, site) = (&self.shared.parts.federation, &origin.site);
+        let federation = &self.shared.parts.federation;
         let order = deletion_of(options, object)?;
         if self.is_for_pods() {
             require_controller(object)?;
-            if federation.not_reading(formats::DELETE_PODS).contains(site) {
-                return Err(ApiError::method_not_allowed(format!(
-                    "the krake-node of {site} is too old to delete pods: ask its operator to upgrade it, or scale the pod's controller down and up again"
-                )));
-            }
         }
         let is_sealed = self.admitted.caller.holding().is_some();
         let deleted = self.send(origin, object.view().name(), &order).await?;

@@ -16,24 +16,22 @@ enum Check {
     None,
     Permissions,
     Freeze,
-    Level,
     Schema,
     Contents,
     Quota,
 }
 
-const CHECKS: [Check; 7] = [
+const CHECKS: [Check; 6] = [
     Check::None,
     Check::Permissions,
     Check::Freeze,
-    Check::Level,
     Check::Schema,
     Check::Contents,
     Check::Quota,
 ];
 
 /// The collection of each class, an object, and its answers in the order of [`CHECKS`].
-fn table() -> Vec<(String, Value, [u16; 7])> {
+fn table() -> Vec<(String, Value, [u16; 6])> {
     let krake = |plural| format!("/apis/krake.dev/v1/{plural}");
     let mut application = app("web", &[deployment("inner", 1)]);
     application["metadata"]["namespace"] = "own".into();
@@ -45,52 +43,52 @@ fn table() -> Vec<(String, Value, [u16; 7])> {
     let mut for_account = binding("pods", "web", "view", true);
     for_account["subjects"][0]["kind"] = "ServiceAccount".into();
     vec![
-        (apps("own"), application, [OK, 403, 409, 422, 422, 422, 403]),
+        (apps("own"), application, [OK, 403, 409, 422, 422, 403]),
         (
             "/apis/apps/v1/namespaces/own/deployments".into(),
             deployment("web", 1),
-            [OK, 403, 409, 403, 422, 422, 403],
+            [OK, 403, 409, 422, 422, 403],
         ),
         (
             custom::path("own", "levers"),
             custom::object("Lever", "web"),
-            [OK, 403, 409, 403, 422, 422, 403],
+            [OK, 403, 409, 422, 422, 403],
         ),
         (
             custom::CRDS.into(),
             custom::definition("knobs", "Knob"),
-            [OK, 403, OK, 403, 422, 422, OK],
+            [OK, 403, OK, 422, 422, OK],
         ),
         // Permissions stay changeable in a frozen namespace.
         (
             format!("{RBAC}/namespaces/own/rolebindings"),
             for_account,
-            [OK, 403, OK, 422, 422, 422, OK],
+            [OK, 403, OK, 422, 422, OK],
         ),
         (
             "/api/v1/namespaces".into(),
             core("Namespace", "own", "spec", &json!({})),
-            [OK, 403, 409, OK, 422, 422, OK],
+            [OK, 403, 409, 422, 422, OK],
         ),
         (
             krake("metrics"),
             object("Metric", "noise", &metric),
-            [OK, 403, OK, OK, 422, 422, OK],
+            [OK, 403, OK, 422, 422, OK],
         ),
         (
             krake("placementdefaults"),
             object("PlacementDefaults", "default", &defaults),
-            [OK, 403, OK, 422, 422, 422, OK],
+            [OK, 403, OK, 422, 422, OK],
         ),
         (
             krake("sites"),
             object("Site", "lund", &json!({})),
-            [405, 403, 405, 405, 405, 405, 405],
+            [405, 403, 405, 405, 405, 405],
         ),
         (
             krake("namespaces/own/volumes"),
             object("Volume", "web", &volume),
-            [405, 403, 409, 405, 405, 405, 405],
+            [405, 403, 409, 405, 405, 405],
         ),
     ]
 }
@@ -112,7 +110,7 @@ fn spoil(object: &mut Value) {
 
 impl Node {
     async fn with_levers() -> Self {
-        let node = Self::with_plain_objects().await;
+        let node = Self::with_users().await;
         node.create(custom::CRDS, &custom::definition("levers", "Lever"))
             .await;
         node
@@ -170,7 +168,6 @@ async fn each_class_of_kind_meets_each_check() {
         match check {
             Check::Permissions => node.allow_patches().await,
             Check::Freeze => node.freeze().await,
-            Check::Level => node.set_level(1).await,
             Check::Quota => {
                 node.set_quota(json!({"pods": "0", "count/levers.example.org": "0"}))
                     .await
@@ -239,7 +236,7 @@ async fn a_custom_object_keeps_the_rules_for_quotas_and_outlasts_a_freeze() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_plan_of_a_viewer_does_not_confirm_a_guessed_secret() {
-    let node = Node::with_plain_objects().await;
+    let node = Node::with_users().await;
     let with = |password: &str| {
         let mut web = deployment("web", 1);
         web["spec"]["template"]["spec"]["containers"][0]["envFrom"] =
@@ -269,7 +266,7 @@ async fn the_plan_of_a_viewer_does_not_confirm_a_guessed_secret() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn old_volumes_with_the_only_data_cannot_be_deleted_before_the_confirmation() {
-    let node = Node::with_plain_objects().await;
+    let node = Node::with_users().await;
     let federation = &node.shared.parts.federation;
     let (app, uid) = (
         krake_model::AppKey::new("own", "db"),

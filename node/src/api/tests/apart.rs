@@ -213,7 +213,7 @@ fn secret(text: &str, place: usize) -> Value {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_forbidden_host_is_refused_in_any_place_and_any_way_of_delivery() {
-    let node = Node::with_plain_objects().await;
+    let node = Node::with_users().await;
     let holder = exposing("shop", &[vec![TAKEN.to_owned()]]);
     node.create(&apps("holder"), &holder).await;
     for seed in 0..100 {
@@ -240,7 +240,7 @@ async fn a_forbidden_host_is_refused_in_any_place_and_any_way_of_delivery() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_secret_is_refused_or_hidden_in_any_place_and_any_way_of_delivery() {
-    let node = Node::with_plain_objects().await;
+    let node = Node::with_users().await;
     node.start_composer();
     let everywhere = rights::binding("everywhere", "v", "view", false);
     node.create(
@@ -292,7 +292,7 @@ async fn a_secret_is_refused_or_hidden_in_any_place_and_any_way_of_delivery() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_marks_of_krake_are_refused_in_any_way_of_delivery() {
-    let node = Node::with_plain_objects().await;
+    let node = Node::with_users().await;
     let (map, web) = (
         core("ConfigMap", "it", "data", &json!({})),
         deployment("it", 1),
@@ -312,7 +312,7 @@ async fn the_marks_of_krake_are_refused_in_any_way_of_delivery() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sizes_count_what_the_overrides_make_of_the_objects() {
-    let node = Node::with_plain_objects().await;
+    let node = Node::with_users().await;
     let map = |at: usize| core("ConfigMap", &format!("c{at}"), "data", &json!({}));
     let maps = |count| app("maps", &Vec::from_iter((0..count).map(map)));
     let patch = |bytes| json!({"kind": "ConfigMap", "data": {"k": "x".repeat(bytes)}});
@@ -343,7 +343,7 @@ async fn sizes_count_what_the_overrides_make_of_the_objects() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_autoscaler_does_not_get_around_a_quota() {
-    let node = Node::with_plain_objects().await;
+    let node = Node::with_users().await;
     let scaler = |name: &str| {
         let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": name});
         let spec = json!({"scaleTargetRef": target, "maxReplicas": 20});
@@ -370,7 +370,7 @@ async fn an_autoscaler_does_not_get_around_a_quota() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_paused_rollout_holds_the_quota_of_the_revision_that_runs() {
-    let node = Node::with_plain_objects().await;
+    let node = Node::with_users().await;
     let quota = core(
         "ResourceQuota",
         "small",
@@ -398,7 +398,7 @@ async fn a_paused_rollout_holds_the_quota_of_the_revision_that_runs() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_most_hosts_of_an_application_are_all_claimed() {
-    let node = Node::with_plain_objects().await;
+    let node = Node::with_users().await;
     let hosts = |entry| Vec::from_iter((0..20).map(|at| format!("s{entry}h{at}.example.net")));
     let entries = Vec::from_iter((0..20).map(hosts));
     node.create(&apps("own"), &exposing("many", &entries)).await;

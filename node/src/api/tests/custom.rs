@@ -33,7 +33,7 @@ impl Node {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_custom_kind_with_the_names_of_another_shares_nothing_with_it() {
-    let node = Node::with_plain_objects().await;
+    let node = Node::with_users().await;
     for (plural, kind) in [
         ("issuers", "Issuer"),
         ("applications", "Application"),
@@ -77,15 +77,11 @@ async fn a_custom_kind_with_the_names_of_another_shares_nothing_with_it() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_an_administrator_changes_a_definition_and_not_while_it_has_objects() {
-    let node = Node::with_plain_objects().await;
+    let node = Node::with_users().await;
     let (levers, one) = (
         definition("levers", "Lever"),
         format!("{CRDS}/levers.example.org"),
     );
-    node.set_level(2).await;
-    node.refuses(Method::POST, CRDS, &levers, "needs level 3")
-        .await;
-    node.set_level(3).await;
     let unknown = node.ask_as('a', "POST", CRDS, &levers).await;
     assert!(unknown.status == 403 && unknown.text.contains("--skip-crds"));
     node.create(CRDS, &levers).await;
@@ -152,7 +148,7 @@ async fn only_an_administrator_changes_a_definition_and_not_while_it_has_objects
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_quota_counts_custom_objects_and_those_of_a_whole_cluster_are_refused() {
-    let node = Node::with_plain_objects().await;
+    let node = Node::with_users().await;
     let hard = json!({"hard": {"count/levers.example.org": "1", "pods": "9"}});
     let quota = core("ResourceQuota", "few", "spec", &hard);
     let quotas = "/api/v1/namespaces/own/resourcequotas";

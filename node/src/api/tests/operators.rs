@@ -45,7 +45,6 @@ async fn a_limited_socket_has_the_rights_to_its_site_and_to_its_node() {
     for (method, path, may) in [
         ("POST", "/v1/admin-token", false),
         ("POST", "/v1/adoptions/shop", false),
-        ("GET", "/v1/handover", true),
         ("POST", "/v1/metrics", true),
         ("PATCH", &format!("{SITES}/oslo"), true),
         ("PATCH", &format!("{SITES}/lund"), false),

@@ -63,16 +63,10 @@ impl Node {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dependents_go_with_their_last_owner_also_under_a_later_leader() {
-    let node = Node::with_plain_objects().await;
+    let node = Node::with_users().await;
     node.create(CRDS, &custom::definition("levers", "Lever"))
         .await;
     let levers = custom::path("own", "levers");
-    let early = node.owned(MAPS, map("early"), &[]).await;
-    node.owned(MAPS, map("of-early"), &[&early]).await;
-    node.set_level(4).await;
-    node.deletes(&format!("{MAPS}/early"), "Background").await;
-    node.set_level(5).await;
-
     let first = node.owned(MAPS, map("first"), &[]).await;
     let second = node.owned(MAPS, map("second"), &[]).await;
     let lever = node
@@ -90,7 +84,6 @@ async fn dependents_go_with_their_last_owner_also_under_a_later_leader() {
     node.until_gone(&format!("{MAPS}/of-lever")).await;
     node.until_gone(&format!("{CLAIMS}/data")).await;
     assert_eq!(node.owners_of("shared").await, json!([second]));
-    assert_eq!(node.owners_of("of-early").await, json!([early]));
     node.deletes(&format!("{MAPS}/second"), "Orphan").await;
     node.until_gone(&format!("{MAPS}/second")).await;
     assert_eq!(node.owners_of("shared").await, Value::Null);
@@ -98,7 +91,7 @@ async fn dependents_go_with_their_last_owner_also_under_a_later_leader() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_circle_goes_in_the_foreground_and_a_secret_with_the_ttl_of_its_job() {
-    let node = Node::with_plain_objects().await;
+    let node = Node::with_users().await;
     node.start_controllers();
     let a = node.owned(MAPS, map("a"), &[]).await;
     let b = node.owned(MAPS, map("b"), &[&a]).await;
@@ -132,7 +125,7 @@ async fn a_circle_goes_in_the_foreground_and_a_secret_with_the_ttl_of_its_job() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_namespace_loses_its_pods_first_and_takes_its_quotas_along() {
-    let node = Node::with_plain_objects().await;
+    let node = Node::with_users().await;
     let [pods, maps] = [PODS, MAPS].map(|path| path.replace("own", "lab"));
     let (lab, quotas) = (
         "/api/v1/namespaces/lab",
@@ -190,7 +183,7 @@ async fn a_namespace_loses_its_pods_first_and_takes_its_quotas_along() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn helm_passes_the_namespace_of_an_editor_and_writes_nothing() {
-    let node = Node::with_plain_objects().await;
+    let node = Node::with_users().await;
     let helm = async |user, method: &str, name: &str, labels: Value| {
         let path = match method {
             "POST" => "/api/v1/namespaces".to_owned(),

@@ -1,7 +1,5 @@
 //! What the API accepts and refuses of plain objects.
 
-use krake_node_catalog::level;
-
 use super::rights::object;
 use super::*;
 
@@ -22,18 +20,6 @@ pub(super) fn deployment(name: &str, replicas: u32) -> Value {
 }
 
 impl Node {
-    pub(super) async fn set_level(&self, level: u32) {
-        let command = vec![level::key().put(&level, Expect::Any)];
-        let catalog = &self.shared.parts.federation.catalog;
-        catalog.propose(GroupId::META, command).await.unwrap();
-    }
-
-    pub(super) async fn with_plain_objects() -> Self {
-        let node = Self::with_users().await;
-        node.set_level(level::NEWEST).await;
-        node
-    }
-
     pub(super) async fn refuses(&self, method: Method, path: &str, body: &Value, says: &str) {
         let answer = self.ask(method, path, body).await;
         assert!(
@@ -46,7 +32,7 @@ impl Node {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bad_input_is_refused_with_what_to_do() {
-    let node = Node::with_plain_objects().await;
+    let node = Node::with_users().await;
     let refuses = async |path: &str, body: &Value, says: &str| {
         node.refuses(Method::POST, path, body, says).await;
     };
@@ -114,14 +100,11 @@ async fn bad_input_is_refused_with_what_to_do() {
         "leave this field out",
     )
     .await;
-
-    node.set_level(level::FIRST).await;
-    refuses(DEPLOYMENTS, &deployment("early", 1), "upgrade finish").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn objects_of_an_application_are_read_and_watched_but_not_written() {
-    let node = Node::with_plain_objects().await;
+    let node = Node::with_users().await;
     let app = |name: &str| {
         let spec = json!({"source": {"manifests": [deployment(name, 2)]}});
         object("Application", &format!("{name}-app"), &spec)
@@ -158,7 +141,7 @@ async fn objects_of_an_application_are_read_and_watched_but_not_written() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_viewer_finds_no_secret_in_the_application_or_its_history() {
-    let node = Node::with_plain_objects().await;
+    let node = Node::with_users().await;
     let parts = &node.shared.parts;
     krake_node_objects::plain::composer::start(
         &parts.federation,
@@ -190,7 +173,7 @@ async fn a_viewer_finds_no_secret_in_the_application_or_its_history() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_quota_counts_the_pods_of_a_plain_object_at_all_its_sites() {
-    let node = Node::with_plain_objects().await;
+    let node = Node::with_users().await;
     let objects = json!({"apiVersion": "krake.dev/v1", "kind": "Application",
         "metadata": {"name": "objects"},
         "spec": {"source": {"namespace": {}}, "placement": {"sites": 2}}});
@@ -205,7 +188,7 @@ async fn a_quota_counts_the_pods_of_a_plain_object_at_all_its_sites() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_quota_counts_plain_objects_and_manifests_also_when_they_come_at_once() {
-    let node = Node::with_plain_objects().await;
+    let node = Node::with_users().await;
     let (quotas, maps) = (
         format!("{CORE}/resourcequotas"),
         format!("{CORE}/configmaps"),
@@ -213,10 +196,6 @@ async fn a_quota_counts_plain_objects_and_manifests_also_when_they_come_at_once(
     let hard = json!({"configmaps": "3", "services.nodeports": "1", "resourcequotas": "1",
         "persistentvolumeclaims": "1"});
     let quota = |name| core("ResourceQuota", name, "spec", &json!({"hard": hard}));
-    node.set_level(4).await;
-    node.refuses(Method::POST, &quotas, &quota("few"), "needs level 5")
-        .await;
-    node.set_level(5).await;
     let mut scoped = quota("few");
     scoped["spec"]["scopes"] = json!(["BestEffort"]);
     node.refuses(Method::POST, &quotas, &scoped, "counts all pods")

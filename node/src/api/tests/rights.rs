@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
 use krake_access::token;
-use krake_node_catalog::{formats, kinds};
+use krake_node_catalog::kinds;
 
 use super::*;
 
@@ -150,42 +150,12 @@ impl Node {
             .await
     }
 
-    /// A node whose record says that it knows users. Until then they are refused.
-    async fn knowing_users(limits: Limits) -> Self {
-        let node = Self::start(limits).await;
-        let (users, user) = (
-            format!("{KRAKE}/users"),
-            object("User", "early", &json!({})),
-        );
-        let early = node.ask(Method::POST, &users, &user).await;
-        assert!(
-            early.status == 403 && early.text.contains("oslo"),
-            "{}",
-            early.text
-        );
-        let federation = &node.shared.parts.federation;
-        let spec = json!({"site": "oslo", "node": federation.own, "reads": formats::READS});
-        let record = object("Node", "oslo", &spec).to_string();
-        let record = put(
-            records::object_key("nodes", "", "oslo"),
-            record.into(),
-            Expect::Any,
-        );
-        let written = federation.catalog.propose(GroupId::META, vec![record]);
-        written.await.unwrap();
-        until("all read it", async || {
-            federation.all_read(formats::ACCESS).then_some(())
-        })
-        .await;
-        node
-    }
-
     pub(super) async fn with_users() -> Self {
         Self::with_users_and(Limits::default()).await
     }
 
     pub(super) async fn with_users_and(limits: Limits) -> Self {
-        let node = Self::knowing_users(limits).await;
+        let node = Self::start(limits).await;
         for (user, role, is_namespaced) in USERS {
             let (name, hash) = (user.to_string(), token::hash(&node.token_of(user)));
             let spec = json!({"tokens": [{"hash": hash, "expiresAt": NEVER}]});
@@ -490,41 +460,10 @@ async fn the_paths_that_client_libraries_use_need_no_further_right() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_knows_no_users_keeps_no_right_from_being_taken_away() {
-    let node = Node::with_users().await;
-    let federation = &node.shared.parts.federation;
-    let old = object(
-        "Node",
-        "oslo",
-        &json!({"site": "oslo", "node": federation.own}),
-    );
-    let writes = [
-        ("nodes/oslo", old),
-        ("clusterroles/view", json!({"rules": []})),
-    ];
-    let writes = writes.map(|(key, object)| put(key, object.to_string().into(), Expect::Any));
-    let written = federation.catalog.propose(GroupId::META, writes.into());
-    written.await.unwrap();
-    until("it is too old", async || {
-        (!federation.all_read(formats::ACCESS)).then_some(())
-    })
-    .await;
-    assert!(federation.has_access());
-    let path = format!("{KRAKE}/users/v");
-    let mut user = node.get(&path).await.json();
-    user["spec"]["groups"] = json!(["admins"]);
-    assert_eq!(node.ask(Method::PUT, &path, &user).await.status, 403);
-    user["spec"] = json!({});
-    assert_eq!(node.ask(Method::PUT, &path, &user).await.status, 200);
-    node.until_answer(&node.token_of('v'), "/v1/whoami", 401)
-        .await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_id_token_needs_the_right_issuer_audience_key_and_time_but_no_running_provider() {
     use base64::Engine as _;
 
-    let node = Node::knowing_users(Limits::default()).await;
+    let node = Node::start(Limits::default()).await;
     let key = || rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
     let (own, other) = (key(), key());
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();

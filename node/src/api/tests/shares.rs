@@ -49,7 +49,7 @@ impl Node {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_large_namespace_stops_growing_at_three_quarters_and_a_small_one_goes_on() {
-    let node = Node::with_plain_objects().await;
+    let node = Node::with_users().await;
     let ((group, names), path) = (node.shard(), apps("large"));
     let names = Vec::from_iter(names.take(12));
     let sized = |at: usize, bytes| app(&names[at], &[map(&names[at], bytes)]);
@@ -84,7 +84,7 @@ async fn a_large_namespace_stops_growing_at_three_quarters_and_a_small_one_goes_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_shard_takes_moves_and_shrinking_and_says_what_it_holds_back() {
-    let node = Node::with_plain_objects().await;
+    let node = Node::with_users().await;
     let ((group, mut names), path) = (node.shard(), apps("large"));
     let name = names.next().unwrap();
     node.create(&path, &app(&name, &[map("a", BYTES)])).await;
@@ -115,7 +115,7 @@ async fn a_full_shard_takes_moves_and_shrinking_and_says_what_it_holds_back() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_namespace_has_one_mebibyte_of_the_meta_group() {
-    let node = Node::with_plain_objects().await;
+    let node = Node::with_users().await;
     let path = "/apis/rbac.authorization.k8s.io/v1/namespaces/large/roles";
     let role = |number: usize, bytes: usize| {
         json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "Role", "metadata":

@@ -27,7 +27,7 @@ fn quota() -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_of_it_waits_for_the_level() {
+async fn each_setting_for_copies_is_accepted() {
     let node = Node::with_users().await;
     for (path, object) in [
         (APPS, db(json!({"standby": {}}))),
@@ -43,17 +43,13 @@ async fn all_of_it_waits_for_the_level() {
         ),
         (QUOTAS, quota()),
     ] {
-        node.set_level(2).await;
-        node.refuses(Method::POST, path, &object, "needs level 3")
-            .await;
-        node.set_level(3).await;
         node.create(&format!("{path}?dryRun=All"), &object).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_plain_claim_must_suit_the_standby_and_counts_twice() {
-    let node = Node::with_plain_objects().await;
+    let node = Node::with_users().await;
     let spec = json!({"source": {"namespace": {}}, "standby": {}});
     node.create(APPS, &object("Application", "objects", &spec))
         .await;
@@ -72,7 +68,7 @@ async fn a_plain_claim_must_suit_the_standby_and_counts_twice() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_plan_and_a_write_say_what_a_standby_does_to_the_pods() {
-    let node = Node::with_plain_objects().await;
+    let node = Node::with_users().await;
     let db = db(json!({"standby": {}, "failover": {"mode": "exclusive"}}));
     let plan = node
         .ask(Method::POST, "/v1/plan", &json!({"applications": [db]}))
@@ -99,31 +95,8 @@ async fn a_plan_and_a_write_say_what_a_standby_does_to_the_pods() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_handover_is_shown_only_at_the_socket_and_has_the_reason() {
-    let node = Node::with_plain_objects().await;
-    node.create(APPS, &db(json!({"migration": {"data": "never"}})))
-        .await;
-    let (catalog, app) = (
-        &node.shared.parts.federation.catalog,
-        AppKey::new("default", "db"),
-    );
-    let (group, key) = (catalog.group_of(&app), records::app_key(&app));
-    let (mut db, _) = node.record(group, &key).await;
-    db["status"]["copies"] = json!([{"site": "oslo", "role": "active"}]);
-    let command = vec![key.put(&db, Expect::Present)];
-    catalog.propose(group, command).await.unwrap();
-    catalog.catch_up(&[group]).await.unwrap();
-    assert_eq!(
-        node.get("/v1/handover").await.json(),
-        json!({"default/db": {"Err": "`spec.migration.data: never` forbids copying its volumes"}})
-    );
-    let elsewhere = node.get_with(node.token.trim(), "/v1/handover").await;
-    elsewhere.is_problem(404, "krake::not-found");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_plan_refuses_the_change_that_a_write_refuses() {
-    let node = Node::with_plain_objects().await;
+    let node = Node::with_users().await;
     let with = |image: &str| {
         let spec = json!({"cpu": 1, "memory": "1Gi", "disk": "9Gi", "image": image});
         let manifests = [object("VirtualMachine", "box", &spec)];

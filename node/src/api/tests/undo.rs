@@ -22,7 +22,7 @@ impl Node {
     }
 
     async fn with_revisions(manifests: &[Value]) -> Self {
-        let node = Self::with_plain_objects().await;
+        let node = Self::with_users().await;
         for manifest in manifests {
             node.applies(manifest).await;
         }

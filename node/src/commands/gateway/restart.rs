@@ -56,13 +56,6 @@ fn is_gateway(pid: Pid) -> bool {
         && network(pid) == network(Pid::this())
 }
 
-/// Whether a gateway handles the signals for a successor. Those up to version 0.7 die of them.
-fn can_retire(status: &str) -> bool {
-    let caught = status.lines().find_map(|line| line.strip_prefix("SigCgt:"));
-    let caught = caught.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-    caught.is_some_and(|mask| mask >> (Signal::SIGUSR1 as u32 - 1) & 1 == 1)
-}
-
 /// The gateway's own system service, by its control groups. A gateway that was started by hand can
 /// be in another service, such as that of SSH.
 fn service(groups: &str) -> Option<&str> {
@@ -128,9 +121,7 @@ pub fn restart(config: &Config, say: impl Fn(&str)) -> anyhow::Result<()> {
     let unit = service(&groups);
     let no_drain = (own.drain_time().is_zero()).then_some("`gateway.drain_time` is 0");
     let mut has_successor = false;
-    let obstacle = if !can_retire(&about(pid, "status")) {
-        Some("the running gateway is too old to keep them")
-    } else if unit.is_some() && !about(pid, "environ").contains("NOTIFY_SOCKET=") {
+    let obstacle = if unit.is_some() && !about(pid, "environ").contains("NOTIFY_SOCKET=") {
         Some("the gateway was started without `NotifyAccess=all` in its unit")
     } else if let Some(unit) = unit {
         // Only the new process can tell whether its user may read its files.
@@ -186,15 +177,7 @@ pub fn restart(config: &Config, say: impl Fn(&str)) -> anyhow::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::{can_retire, service};
-
-    #[test]
-    fn only_a_gateway_that_catches_the_signal_is_asked_to_retire() {
-        assert!(can_retire(
-            "SigIgn:\t0000000000001000\nSigCgt:\t0000000100004e43\n"
-        ));
-        assert!(!can_retire("SigCgt:\t0000000100004443\n") && !can_retire(""));
-    }
+    use super::service;
 
     #[test]
     fn only_a_system_service_of_the_gateway_is_restarted() {

@@ -1,19 +1,11 @@
 //! What the leaving of a site does to its applications and its data, as its node foresees it.
 
-use std::collections::BTreeMap;
-
-use krake_access::roles::FIELDS_OF_SITE;
-use krake_answers::stakes::{lines, of_older_node, path};
+use krake_answers::stakes::{lines, path};
 use krake_kube_api::error::escaped;
 use krake_model::stakes::{Emptying, Outcome, Stake, Stakes};
-use krake_node_catalog::kinds::{GROUP, VERSION};
-use krake_workload::list;
-use reqwest::StatusCode;
 
 use super::body_of;
 
-/// Applications in one page of a list. Each may have 512 KiB.
-const PAGE: usize = 200;
 /// The most applications that are explained while the site waits.
 const NAMED_MAX: usize = 20;
 
@@ -25,39 +17,7 @@ async fn read(
 ) -> anyhow::Result<Vec<Stake>> {
     let url = format!("http://node{}", path(site, how, &[], brief));
     let answer = http.get(url).send().await?;
-    // The node that runs may be older than this program.
-    if [StatusCode::NOT_FOUND, StatusCode::FORBIDDEN].contains(&answer.status()) {
-        return from_applications(http, site, how).await;
-    }
     Ok(serde_json::from_value::<Stakes>(body_of(answer).await?)?.stakes)
-}
-
-/// The stakes that the Applications show. A limited operator may list only those at `site`.
-async fn from_applications(
-    http: &reqwest::Client,
-    site: &str,
-    how: Emptying,
-) -> anyhow::Result<Vec<Stake>> {
-    let (mut found, mut pages) = (BTreeMap::new(), vec![(String::new(), String::new())]);
-    while let Some((selector, next)) = pages.pop() {
-        let page = format!("applications?limit={PAGE}{selector}&continue={next}");
-        let url = format!("http://node/apis/{GROUP}/{VERSION}/{page}");
-        let answer = http.get(url).send().await?;
-        if answer.status() == StatusCode::FORBIDDEN && selector.is_empty() {
-            let first = |field| (format!("&fieldSelector={field}%3D{site}"), String::new());
-            pages.extend(FIELDS_OF_SITE.map(first));
-            continue;
-        }
-        let page = body_of(answer).await?;
-        let stakes = (list(&page, "items").iter()).filter_map(|app| of_older_node(app, site, how));
-        found.extend(stakes.map(|one| (one.name.clone(), one)));
-        let next = page["metadata"]["continue"].as_str();
-        pages.extend(
-            next.filter(|next| !next.is_empty())
-                .map(|next| (selector, next.to_owned())),
-        );
-    }
-    Ok(found.into_values().collect())
 }
 
 /// What the leaving of a site costs.

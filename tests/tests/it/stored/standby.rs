@@ -22,6 +22,7 @@ pub(super) fn add(net: &Testnet) {
         prepared: None,
     };
     status.captures.insert(NAME.to_owned(), captures);
+    status.guards = true;
     for site in SITES {
         movers::simulate(net, site, &status);
     }
@@ -62,7 +63,8 @@ pub(super) fn shown(net: &Testnet) -> Option<Value> {
 /// Starts the application from its standby, on the stored claim and with the stored capture.
 pub(super) fn can_be_used(net: &Testnet, stored: &Value) {
     let captured_at = &stored["status"]["capturedAt"];
-    let status = json!({"isDone": true, "captures": {NAME: {"committed": captured_at}}});
+    let status =
+        json!({"isDone": true, "guards": true, "captures": {NAME: {"committed": captured_at}}});
     movers::simulate(net, SITES[1], &serde_json::from_value(status).unwrap());
     wait_for("the standby's site is back", SOON, || {
         let moved = ctl(net, &format!("move {NAME} --use-standby --yes"));

@@ -33,7 +33,7 @@
           {COST.format(report.total.actual.cost)} for power.
         </p>
       {:else}
-        <NoRecords waitsFor={report.waitsFor} />
+        <NoRecords />
       {/if}
     {/snippet}
   </Loaded>

@@ -37,7 +37,7 @@
           <ReportChart {report} quantity={CARBON} baselines={['average']} height={105} />
         {/if}
       {:else}
-        <NoRecords waitsFor={report.waitsFor} />
+        <NoRecords />
       {/if}
     {/snippet}
   </Loaded>

@@ -164,7 +164,7 @@ pub(crate) struct Reading {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct Backend {
     pub(super) name: String,
-    /// Kubernetes, OpenShift, OpenStack or vSphere. Nodes up to version 0.5.0 do not tell it.
+    /// Kubernetes, OpenShift, OpenStack or vSphere.
     pub(super) platform: Option<String>,
     pub(super) gateway: Option<SeenGateway>,
     pub(super) healthy: bool,

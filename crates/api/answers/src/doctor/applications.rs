@@ -104,17 +104,6 @@ pub(crate) fn of_transfers(app: &Value) -> Vec<Finding> {
     all.map(|finding| finding.of(&name.to_string())).collect()
 }
 
-/// The warning for an Application whose standby an emptied disk would overwrite.
-pub fn of_mover(app: &Value) -> Option<Finding> {
-    let name = name_of(app)?;
-    standby_of(app).filter(|one| one.is_unguarded).map(|_| {
-        Finding::new(
-            format!("the mover of {name} is too old to notice an emptied disk, which would overwrite the standby"),
-            "upgrade the guard or `mover_image` at the application's site: see docs/upgrade.md",
-        ).rated(Severity::Minor)
-    })
-}
-
 /// Whether an Application runs nothing and will start nothing: its Jobs have ended or are
 /// suspended, or it only keeps the policy of an uninstalled namespace.
 pub fn is_at_rest(app: &Value) -> bool {

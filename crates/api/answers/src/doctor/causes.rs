@@ -314,6 +314,12 @@ pub fn diagnose(
         }
         _ => (vec![of_minority(status, stuck, residents)], 0),
     };
+    if let Some(why) = &status.pause {
+        // The node has not looked at its site yet, so all other findings would be false.
+        let help = "pods keep running meanwhile, except exclusive ones: see docs/upgrade.md";
+        causes.insert(0, Finding::new(why, help));
+        return causes;
+    }
     let (symptoms, others): (Vec<_>, Vec<_>) = others.into_iter().partition(|one| one.is_symptom);
     let mut rest = Vec::new();
     for mut finding in of_catalog(status, leaderless).into_iter().chain(others) {
@@ -392,6 +398,14 @@ mod tests {
             resident(&[("oslo", true)], true),
         ];
         diagnose(status, others, &Vec::from_iter(keys.iter().zip(&residents)))
+    }
+
+    #[test]
+    fn a_node_that_waits_for_the_level_says_that_first_and_nothing_about_its_site() {
+        let mut waiting = status(&[("paris", 5)]);
+        waiting.pause = Some("it waits".to_owned());
+        let all = found(&waiting, vec![Finding::new("no healthy backend", "")]);
+        assert_eq!((all.len(), &*all[0].problem), (2, "it waits"));
     }
 
     fn only(findings: Vec<Finding>) -> Finding {

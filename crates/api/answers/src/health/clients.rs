@@ -72,7 +72,7 @@ impl Rules<'_> {
         if broken.is_empty() || self.is_down() {
             return;
         }
-        // An older site does not tell what its clients get.
+        // A site that has not reported yet does not tell what its clients get.
         let mut untold = all.filter(|copy| copy.served.is_empty());
         let serves_none = ways.iter().all(|(_, way)| way.state.fails())
             && untold.all(|copy| copy.ready_pods() == 0);

@@ -140,7 +140,8 @@ impl<'a> Rules<'a> {
         let is_wanted = outage::is_service(self.manifests)
             || status.phase == Some(AppPhase::Failed)
             || self.manifests.is_empty();
-        // At an older site, only the numbers tell that the ready ones are Jobs.
+        // In a status without the list of objects, only the numbers tell that the ready ones are
+        // Jobs.
         let jobs = status.completed_jobs.len() as u64;
         let only_jobs = format!("{jobs}/{}", jobs + wanted);
         (is_wanted
@@ -153,7 +154,7 @@ impl<'a> Rules<'a> {
     /// Whether the copies are unready only because of Jobs, which may take any time.
     fn awaits_jobs(&self) -> bool {
         match &self.status.unready[..] {
-            // Older sites do not list objects.
+            // The site has not listed the objects yet.
             [] => {
                 self.status.phase != Some(AppPhase::Degraded)
                     && self.manifests.iter().any(|one| {

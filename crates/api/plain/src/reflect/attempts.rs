@@ -50,7 +50,7 @@ pub fn is_overdue(job: &Value) -> bool {
 }
 
 /// Sums the time in which a plain Job has had active pods, and fails it at `activeDeadlineSeconds`.
-/// Returns when that is due. Nodes below level 5 would send the note to the sites.
+/// Returns when that is due.
 pub fn keep_deadline(job: &mut Value, now: Timestamp) -> Option<Timestamp> {
     let is_ending = |end: &str| job.view().holds(end);
     if has_ended(job) || is_ending("FailureTarget") || is_ending("SuccessCriteriaMet") {

@@ -482,7 +482,6 @@ fn a_job_fails_only_if_each_of_its_sites_calls_it_invalid() {
             manifests: &[manifest_of(&job)],
             objects: &[job],
             copies: &copies,
-            notes_sites: true,
 
             ..Namespace::default()
         };
@@ -508,7 +507,6 @@ fn an_invalid_job_that_stays_with_its_namespace_fails_and_leaves_the_manifests()
     let namespace = Namespace {
         manifests: &[manifest_of(&job)],
         objects: &[job],
-        notes_sites: true,
         ..Namespace::default()
     };
     let refused = ObjectReport {

@@ -67,7 +67,7 @@ impl Progress {
                 Self::Failed
             }
             _ if job.is_hook => Self::Waiting,
-            // Older sites do not list their Jobs.
+            // A stored status may lack the lists of Jobs.
             (.., Some(AppPhase::Running)) if status.is_ready() => Self::Succeeded,
             _ if status.unready.is_empty()
                 && active

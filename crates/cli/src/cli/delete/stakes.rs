@@ -7,10 +7,8 @@ use krake_model::Viewed as _;
 use krake_model::keys::KEEP_VOLUMES;
 use krake_model::stakes::Emptying;
 use krake_workload::data::deletion::{Medium, data_of};
-use krake_workload::data::{Fate, fate_at};
 use serde_json::Value;
 
-use crate::cli::applications::{self};
 use crate::cli::report::Outcome;
 use crate::cli::session::Session;
 use crate::cli::stakes;
@@ -52,41 +50,12 @@ async fn data_at(session: &Session, sites: &[&str], how: Emptying) -> Result<Str
     let all = Vec::from_iter(sites.iter().map(|site| (*site).to_owned()));
     let mut text = String::new();
     for site in sites {
-        let Some(stakes) = stakes::ask(session, (site, &all), how, false).await? else {
-            let apps = applications::around(session, sites).await?;
-            return Ok(sites.iter().map(|site| fates(&apps, site)).collect());
-        };
+        let stakes = stakes::ask(session, (site, &all), how, false).await?;
         for line in lines(stakes.iter().filter(|one| one.is_cost()), how) {
             let _ = writeln!(text, "{line}");
         }
     }
     Ok(text)
-}
-
-/// The same for a node up to version 0.7, which cannot tell what its owners would decide.
-fn fates(apps: &[Value], site: &str) -> String {
-    let mut text = String::new();
-    for (fate, what) in [
-        (
-            Fate::Waits,
-            "move with their volumes if the site can still hand these over. Otherwise they wait for their user's confirmation (`krakectl move NAMESPACE/APP --use-standby`, or `--to SITE --abandon-data`), or until the site joins again under its name",
-        ),
-        (
-            Fate::StartsEmpty,
-            "restart elsewhere with empty volumes, as their spec allows",
-        ),
-    ] {
-        let meant = apps.iter().filter(|app| fate_at(app, site) == Some(fate));
-        let names: Vec<String> = meant.map(|app| app.app_view().key().to_string()).collect();
-        if !names.is_empty() {
-            let names = names.join("\n  ");
-            let _ = writeln!(
-                text,
-                "these applications have data at {site}. They {what}:\n  {names}"
-            );
-        }
-    }
-    text
 }
 
 /// Asks before the data of applications and kept volumes among `objects` is deleted.

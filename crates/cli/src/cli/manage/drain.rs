@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 
 use krake_answers::stakes::{names, unanswered};
 use krake_model::Viewed as _;
-use krake_model::stakes::{Outcome as Fate, Stake};
+use krake_model::stakes::{Emptying, Outcome as Fate, Stake};
 
 use crate::cli::exit::Exit;
 use crate::cli::output::progress::Board;
 use crate::cli::report::{Failure, Outcome, Report};
 use crate::cli::session::Session;
-use crate::cli::stakes::{of_drain, tell};
+use crate::cli::stakes::{ask, tell};
 use crate::cli::status::LOOK_AGAIN;
 use crate::cli::wait::Deadline;
 use crate::client::{FederationStatus, GroupStatus, Resource};
@@ -101,7 +101,7 @@ fn needed_votes(status: &FederationStatus, site: &str) -> Option<String> {
 async fn read(session: &Session, sites: &[String], brief: bool) -> Outcome<Rest> {
     let mut rest = Vec::new();
     for site in sites {
-        rest.push(of_drain(session, (site, sites), brief).await?);
+        rest.push(ask(session, (site, sites), Emptying::Drain, brief).await?);
     }
     Ok(rest)
 }

@@ -87,8 +87,8 @@ pub(super) async fn check(
         .send(&post(&arguments.name, "/check", wanted).repeatable())
         .await
     {
-        // Version 0.6.0 lacks this route. The change itself reports a missing permission.
-        Err(error) if error.is_not_found() || error.is_forbidden() => return Ok(Holders::new()),
+        // The change itself reports a missing permission.
+        Err(error) if error.is_forbidden() => return Ok(Holders::new()),
         answer => answer?.json()?,
     };
     let mut problems =

@@ -13,8 +13,6 @@ use crate::orders::Run;
 /// What a site asks of the Jobs of one copy.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Limits<'a> {
-    /// Whether the level of the federation lets Jobs wait for their hour.
-    pub has_hours: bool,
     /// Whether the site may get a power limit. No apply follows when one appears.
     pub may_limit: bool,
     /// Set if its Jobs start one by one, through the site's queue.
@@ -42,8 +40,7 @@ impl Limits<'_> {
             } else if self.may_limit && has_timed_runs(manifest) {
                 Some(Hold::Turn)
             } else {
-                let timing = job.settings().timing().filter(|_| self.has_hours);
-                timing.map(|_| Hold::Hour)
+                job.settings().timing().map(|_| Hold::Hour)
             };
             let order = JobOrder {
                 width: self
@@ -88,18 +85,13 @@ mod tests {
     #[test]
     fn the_queue_comes_before_the_hour_and_a_move_also_pauses_a_cron_job() {
         let turns = Turns::default();
-        let hours = Limits {
-            has_hours: true,
-            ..Limits::default()
-        };
+        let hours = Limits::default();
         let power = Limits {
             may_limit: true,
             turns: Some(&turns),
-            ..hours
         };
         for (kind, key, limits, is_moving, hold) in [
             ("Job", "none", hours, true, None),
-            ("Job", FINISH_WITHIN, Limits::default(), false, None),
             ("Job", FINISH_WITHIN, hours, true, Some(Hold::Hour)),
             ("Job", FINISH_WITHIN, power, false, Some(Hold::Turn)),
             ("Job", HOOK, power, false, None),

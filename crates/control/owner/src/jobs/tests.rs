@@ -26,7 +26,7 @@ fn timed() -> Value {
 fn play(mut spec: Value, manifests: &[Value]) -> Play {
     spec["source"] = json!({"manifests": manifests});
     let mut play = Play::with(&[200.0, 400.0], spec);
-    (play.app.created, play.app.may_wait) = (play.world.now(), true);
+    play.app.created = play.world.now();
     for site in &mut play.world.sites {
         site.kinds = BTreeSet::from([JOB.to_owned()]).into();
     }

@@ -15,7 +15,6 @@ fn play(name: &str, kind: &str, carbon: &[f64]) -> Play {
     let manifest = json!({"apiVersion": version, "kind": kind, "metadata": {"name": "main"},
         "spec": {"template": {"spec": pod}}});
     let mut play = Play::named(name, carbon, json!({"source": {"manifests": [manifest]}}));
-    play.app.may_queue = true;
     for site in &mut play.world.sites {
         site.kinds = BTreeSet::from([format!("{version}/{kind}")]).into();
     }
@@ -106,12 +105,7 @@ fn the_best_full_sites_get_tickets_and_the_first_call_is_taken() {
 }
 
 #[test]
-fn no_ticket_is_sent_below_the_level_or_without_pods() {
-    let mut play = waiting_job(&[20.0]);
-    play.app.may_queue = false;
-    assert_eq!(exchange(&mut play, behind), []);
-    assert!(!call(&mut play, 1));
-
+fn no_ticket_is_sent_without_pods() {
     let mut play = waiting_job(&[20.0]);
     exchange(&mut play, behind);
     (play.app.needs.resources, play.app.generation) = (Resources::ZERO, 2);

@@ -210,7 +210,7 @@ pub(super) fn best_beside(from: &Target, mut problem: Problem) -> Result<Target,
 ///
 /// # Errors
 /// Why they would stay.
-pub fn handover(app: &StoredApp, world: &dyn World) -> Result<Target, String> {
+pub(crate) fn handover(app: &StoredApp, world: &dyn World) -> Result<Target, String> {
     if let Some(transfer) = app.assigned().and_then(moving) {
         return Ok(transfer.to.clone());
     }

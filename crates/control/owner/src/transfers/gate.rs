@@ -38,7 +38,7 @@ fn gate(app: &StoredApp, memory: &Memory, world: &dyn World, transfer: &Transfer
         }
         _ => return Gate::Unknown,
     };
-    // An older node does not name the objects.
+    // A report may lack the list, such as that of a copy which its site has refused.
     let whole = [Unready {
         name: if report.works {
             "its Jobs"

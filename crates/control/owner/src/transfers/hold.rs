@@ -60,7 +60,7 @@ fn alarm_of(app: &StoredApp, memory: &Memory, transfer: &Transfer, doubt: &Doubt
 pub(super) fn next(app: &StoredApp, memory: &Memory, transfer: &Transfer) -> Option<Alarm> {
     let stored = transfer.alarm.clone().filter(|one| !one.is_emptied());
     let report = memory.transfers.current(app, transfer, &transfer.from);
-    let Some(report) = report.filter(|one| app.may_hold && !one.volumes.is_empty()) else {
+    let Some(report) = report.filter(|one| !one.volumes.is_empty()) else {
         return stored;
     };
     let doubt = report.doubt.as_ref()?;
@@ -84,8 +84,7 @@ pub(super) fn of<'a>(
         (_, Some(doubt)) => alarm_of(app, memory, transfer, doubt)?,
         (stored, None) => stored.clone()?,
     };
-    let is_open = app.may_hold
-        && transfer.refresh.is_some()
+    let is_open = transfer.refresh.is_some()
         && matches!(transfer.stage, Stage::Standby | Stage::Precopy)
         && !alarm.is_accepted;
     is_open.then_some(Hold {
@@ -109,14 +108,18 @@ fn is_proven(app: &StoredApp, memory: &Memory, standby: &Transfer, now: Timestam
     let ready_at = ready.filter(|one| one.status == "True").and_then(|one| {
         serde_json::from_value::<Timestamp>(one.last_transition_time.as_str().into()).ok()
     });
-    let shown = app.status.standby.iter().find(|one| one.id == standby.id);
-    let before = shown.and_then(|one| one.captured_at);
+    let shown = app
+        .status
+        .standby
+        .iter()
+        .find(|shown| shown.id == standby.id);
+    let before = shown.and_then(|shown| shown.captured_at);
     let is_refreshed = before.is_some() && captured_at(app, memory, standby) > before;
-    let is_down = |one: &Unready| one.mounts && JobKind::Job.name_in(&one.name).is_none();
+    let is_down = |object: &Unready| object.mounts && JobKind::Job.name_in(&object.name).is_none();
     let mut times = ready_at.into_iter().chain(before);
     let report = (app.active()).and_then(|copy| memory.copies.current(app, &copy.target));
     (is_refreshed || times.any(|at| now.millis_since(at) >= READY_MILLIS))
-        && report.is_some_and(|one| one.ready > 0 && !one.unready.iter().any(is_down))
+        && report.is_some_and(|report| report.ready > 0 && !report.unready.iter().any(is_down))
         && all(app, memory).next().is_none()
 }
 
@@ -130,9 +133,12 @@ pub(super) fn is_unproven(
 ) -> bool {
     let shown = app.status.standby.as_deref();
     // The old volumes of a move have the data that the standby before them had.
-    let shown = shown.filter(|one| one.id == standby.id || standby.kept.is_some());
-    let lacks_proof = shown.is_none_or(|one| one.captured_at.is_none() || one.is_unproven);
-    let is_accepted = standby.alarm.as_ref().is_some_and(|one| one.is_accepted);
+    let shown = shown.filter(|shown| shown.id == standby.id || standby.kept.is_some());
+    let lacks_proof = shown.is_none_or(|shown| shown.captured_at.is_none() || shown.is_unproven);
+    let is_accepted = standby
+        .alarm
+        .as_ref()
+        .is_some_and(|alarm| alarm.is_accepted);
     app.is_upgraded && (is_accepted || lacks_proof && !is_proven(app, memory, standby, now))
 }
 
@@ -166,10 +172,10 @@ impl Hold<'_> {
     pub(super) fn text(&self, app: &StoredApp) -> String {
         let why = self
             .doubt
-            .map_or("its data has not proven itself", |one| &one.message);
+            .map_or("its data has not proven itself", |alarm| &alarm.message);
         let [restore, confirm] =
             [Action::UseStandby, Action::Confirm].map(|it| app.app.command(it));
-        let is_unproven = app.status.standby.iter().any(|one| one.is_unproven);
+        let is_unproven = app.status.standby.iter().any(|standby| standby.is_unproven);
         match self.has_crashed() {
             true if is_unproven => format!(
                 "refreshes wait, because {why}. The standby has not proven itself either, and may have the same damage; {confirm} accepts the volumes as they are, and overwrites it"

@@ -84,7 +84,6 @@ pub(crate) fn add(
             is_kept: transfer.kept.is_some(),
             holds: hold::all(app, memory).map(|one| one.id()).collect(),
             has_crashed: hold::all(app, memory).any(|one| one.has_crashed()),
-            is_unguarded: sent.is_some_and(|one| one.is_unguarded),
         })
     });
     let copied = assign.carry_over.copied.as_deref();

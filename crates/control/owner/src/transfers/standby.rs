@@ -95,7 +95,7 @@ pub(super) fn left_by(app: &StoredApp, transfer: &Transfer) -> Option<Left> {
         at: notes.clone().map(|one| one.since).min()?,
         epoch: notes.clone().map(|one| one.epoch).min()?,
         claims: notes.map(|one| one.claim.clone()).collect(),
-        is_standby: app.may_use_kept,
+        is_standby: true,
     };
     (transfer.stage == Stage::Final && left.claims.len() == transfer.volumes.len()).then_some(left)
 }

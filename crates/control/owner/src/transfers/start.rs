@@ -139,9 +139,9 @@ impl Step<'_> {
     /// Why the request is refused.
     fn freeze(&mut self, standby: &Transfer, captured_at: Timestamp) -> Result<bool, String> {
         let (app, now) = (self.app, self.world.now());
-        // Nothing refreshes old volumes. Without a named capture, and at a lower level, the sites
-        // freeze the standby with the stop.
-        if standby.kept.is_some() || app.confirmed_capture.is_none() || !app.may_hold {
+        // Nothing refreshes old volumes. Without a named capture, the sites freeze
+        // the standby with the stop.
+        if standby.kept.is_some() || app.confirmed_capture.is_none() {
             return mismatch(app, captured_at).map_or(Ok(true), Err);
         }
         let Some(since) = standby.frozen_since else {

@@ -240,8 +240,6 @@ impl Simulation {
             manifests: app.map_or(&[], |app| &app.spec.source.manifests),
             copies: &copies,
             ended: &ended,
-            notes_sites: true,
-            notes_attempts: true,
             ..Namespace::default()
         };
         if let Some(new) = reflect(namespace, wall(self.now)).written.pop() {

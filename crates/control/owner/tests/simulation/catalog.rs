@@ -200,7 +200,6 @@ impl App {
     /// Derives what the owner reads of the history and the volumes.
     fn derive(&mut self) {
         let stored = &mut self.stored;
-        stored.may_use_kept = self.mistake != Some(Mistake::NoOldVolumes);
         if let Some((assign, _)) = &mut stored.assign {
             let past = &mut *assign.carry_over;
             match (self.mistake, &mut past.lineage, &stored.status.last_ready) {

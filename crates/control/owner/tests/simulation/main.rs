@@ -96,8 +96,6 @@ enum Mistake {
     NoProof,
     /// Refreshes go on after a user has confirmed a capture.
     NoFreeze,
-    /// The volumes that a move leaves do not count as the standby.
-    NoOldVolumes,
     /// The owner forgets the Jobs that have ended on the data.
     RepeatsJobs,
     /// A site runs the Jobs of a new copy, whatever has ended on its kept volumes.
@@ -306,7 +304,6 @@ fn planted_mistakes_that_lose_data_are_found() {
         (Mistake::NoAlarm, "lost standby", 1),
         (Mistake::NoProof, "lost standby", 0),
         (Mistake::NoFreeze, "other capture", 25),
-        (Mistake::NoOldVolumes, "no standby", 0),
         (Mistake::RepeatsJobs, "repeated Job", 2),
         (Mistake::StartsLastReady, "old revision", 0),
     ] {

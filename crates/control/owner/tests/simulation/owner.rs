@@ -142,14 +142,8 @@ impl World for View {
     fn has_left(&self, node: &NodeId) -> bool {
         self.departed.contains(node)
     }
-    fn knows_lost_data(&self, _: &NodeId) -> bool {
-        true
-    }
     fn exchanges(&self) -> bool {
         self.exchanges
-    }
-    fn knows_leases(&self, _: &NodeId) -> bool {
-        true
     }
     fn isolated(&self) -> bool {
         self.is_isolated
@@ -323,8 +317,7 @@ impl Simulation {
                 memory.found_claims(self.app(app).stored.generation, Vec::new(), self.now)
             }
             Ask::Reserve(room, decision) => self.reserve(app, memory, room.target, *decision),
-            Ask::Hold(..) => {}
-            Ask::Enqueue(..) | Ask::Renew(..) => unreachable!("only `queues.rs` has tickets"),
+            Ask::Hold(..) | Ask::Enqueue(..) | Ask::Renew(..) => {}
         }
     }
 
@@ -335,7 +328,8 @@ impl Simulation {
             let (asks, next) = coordinate(stored, slots.as_ref(), memory, &self.view(app));
             let has_asked = !asks.is_empty();
             for (slot, ask) in asks {
-                if !matches!(ask, Ask::Hold(..)) {
+                // Only the sites of `queues.rs` answer tickets.
+                if matches!(ask, Ask::FindClaims | Ask::Reserve(..)) {
                     self.ask(app, memory.answered(slot).unwrap(), ask);
                 }
             }

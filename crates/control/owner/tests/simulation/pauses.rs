@@ -189,7 +189,6 @@ fn play(seed: u64, mistake: Option<Mistake>) -> Result<BTreeSet<Seen>, String> {
     resumable["metadata"] = json!({"name": NAME, "annotations": {RESUMABLE: "true",
         FINISH_WITHIN: format!("{WITHIN}ms"), DURATION: format!("{WORK}ms")}});
     app.edit(|spec| spec.source.manifests.push(resumable));
-    app.stored.may_wait = true;
     let weather = [Weather::Changes, Weather::Storm][seed as usize % 2];
     run(seed, weather, vec![app], mistake)
 }

@@ -88,7 +88,6 @@ impl Power {
         let limits = Limits {
             may_limit: true,
             turns: Some(&turns),
-            ..Limits::default()
         };
         let (orders, all) = (limits.orders(run), &run.assignment.manifests);
         self.jobs.retain(|name, _| orders.contains_key(name));

@@ -88,7 +88,7 @@ impl Batches {
         let key = AppKey::new(namespace, format!("{name}{}", self.created));
         let uid = AppUid::new(uuid::Uuid::from_u128(self.created));
         let mut stored = resolve(key, uid, &serde_json::from_value(spec).unwrap(), None);
-        (stored.may_queue, stored.created) = (true, wall(self.now));
+        stored.created = wall(self.now);
         let app = App {
             is_small: pods == 1 && stored.priority == 0,
             stored,

@@ -56,7 +56,8 @@ impl Jobs {
     /// Whether an object of an application has such work under way.
     pub(crate) fn is_operated(&self, app: AppUid, object: &ObjectRef) -> bool {
         let holds = |all: &BTreeMap<Root, Operated>| {
-            all.get(&(app, object.title())).is_some_and(|one| one.holds)
+            all.get(&(app, object.title()))
+                .is_some_and(|work| work.holds)
         };
         object.is_unknown() && holds(&self.operated.lock())
     }
@@ -72,13 +73,13 @@ impl Inner {
         let found = self.unknown_objects(only);
         let before = {
             let mut all = self.jobs.operated.lock();
-            let present = BTreeSet::from_iter(found.iter().map(|one| &one.root));
+            let present = BTreeSet::from_iter(found.iter().map(|object| &object.root));
             all.retain(|root, _| present.contains(root) || only.is_some_and(|app| app != root.0));
             let known = |one: &Found| {
                 all.get(&one.root)
                     .filter(|it| it.of.0 == one.live.view().uid())
             };
-            Vec::from_iter(found.iter().map(|one| known(one).cloned()))
+            Vec::from_iter(found.iter().map(|object| known(object).cloned()))
         };
         let is_same = |(one, known): (&Found, &Option<Operated>)| {
             known
@@ -143,7 +144,7 @@ impl Inner {
 
     /// The objects that have lately had a pod with an end, and whether one still runs.
     async fn metered_runs(&self, found: &[Found]) -> Result<BTreeMap<Root, bool>, BackendError> {
-        let places = BTreeSet::from_iter(found.iter().map(|one| Some(&one.place)));
+        let places = BTreeSet::from_iter(found.iter().map(|object| Some(&object.place)));
         let pods = self.capacity().with_meter(|meter| {
             let pods = meter.pods.values().filter_map(|pod| {
                 let owners = pod.runs_once.as_deref()?;

@@ -202,7 +202,7 @@ impl Inner {
                     waits,
                 })
             };
-            Vec::from_iter(names.filter_map(|one| run(one["name"].as_str()?)))
+            Vec::from_iter(names.filter_map(|job| run(job["name"].as_str()?)))
         };
         let crons = of_kind(&self.cache, ledger, JobKind::CronJob);
         let all = crons.map(|(object, cron)| {

@@ -38,7 +38,7 @@ impl Round<'_> {
         let mut trial = Trial {
             captured_at: transfer.refresh.and(captured_at)?,
             manifests: &self.order.workload.components,
-            proofs: self.remembered(|one| Some(one.proofs.clone()))?,
+            proofs: self.remembered(|active| Some(active.proofs.clone()))?,
             runs: matches!(transfer.stage, Stage::Standby | Stage::Precopy),
             suspects,
             crashed,
@@ -54,7 +54,7 @@ impl Round<'_> {
             }
         }
         note_proofs(&self.pods, claims, &mut trial);
-        self.remembered(|one| Some(std::mem::replace(&mut one.proofs, trial.proofs.clone())));
+        self.remembered(|active| Some(std::mem::replace(&mut active.proofs, trial.proofs.clone())));
         let doubt = judge(&self.pods, claims, &trial)?;
         self.remembered(|one| one.doubt.replace(doubt.clone()));
         Some(doubt).filter(|doubt| transfer.is_at_stake(doubt))

@@ -68,7 +68,7 @@ impl Inner {
         };
         let Some(image) = image else {
             return Ok(Err(format!(
-                "the site has no image for movers; its operator can run the guard of version 0.6 or later in the cluster, or set `mover_image`: see {MANUAL}"
+                "the site has no image for movers; its operator can run the guard in the cluster, or set `mover_image`: see {MANUAL}"
             )));
         };
         for verb in ["get", "create"] {

@@ -467,6 +467,11 @@ impl<'a> Round<'a> {
         let uid = &pod["metadata"]["uid"];
         let open = open.filter(|(of, _)| of == uid).map(|(_, socket)| socket);
         let (status, socket) = control::ask(&self.inner.cluster.client, pod, open, &order).await?;
+        if !status.guards {
+            return Err(refused(
+                "the movers' image is too old to notice an emptied disk; the site's operator has to upgrade the guard or `mover_image`".to_owned(),
+            ));
+        }
         self.remembered(|one| {
             one.proven_image = pod["spec"]["containers"][0]["image"]
                 .as_str()

@@ -64,20 +64,14 @@ impl Inner {
     pub(in crate::backend) async fn snapshot_class(
         &self,
     ) -> Result<Option<Result<Class, String>>, BackendError> {
-        let (name, known, old_image) = {
+        let (name, known) = {
             let moving = self.moving.lock();
             let name = moving.policy.snapshot_class.clone();
-            (name, moving.snapshots.clone(), moving.old_image.clone())
+            (name, moving.snapshots.clone())
         };
         let Some(name) = name else {
             return Ok(None);
         };
-        if let Some(image) = old_image
-            && self.mover_image().await?.is_ok_and(|now| now == image)
-        {
-            let why = format!("the movers' image {image} is too old to read snapshots");
-            return Ok(Some(Err(why)));
-        }
         if let Some((class, ..)) = known.as_ref().filter(|one| one.1.elapsed() < CLASS_AGE) {
             return Ok(Some(class.clone()));
         }
@@ -389,12 +383,6 @@ impl Round<'_> {
         };
         let parts = self.run_movers(&[claim], Some(clone)).await?;
         let answer = self.ask_all(&parts, |_| order.clone()).await.pop();
-        let status = answer.unwrap_or(Ok(None))?;
-        if status.as_ref().is_some_and(|one| one.snapshot.is_none()) {
-            let image = self.inner.mover_image().await?.ok();
-            self.inner.moving.lock().old_image = image;
-            return Ok(None);
-        }
-        Ok(status)
+        answer.unwrap_or(Ok(None))
     }
 }

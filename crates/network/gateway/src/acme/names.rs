@@ -60,15 +60,6 @@ impl Gateway {
         routes: &Routes,
         (name, wanted): (&str, &Wanted),
     ) -> Option<String> {
-        let mut public = (routes.gateways.iter())
-            .filter(|(_, one)| !one.dns.is_empty() || !one.public.is_empty());
-        if let Some((old, _)) =
-            public.find(|(name, one)| one.format.is_none() && self.peers.is_linked(name))
-        {
-            return Some(format!(
-                "the node or the gateway of {old} is older than 0.6.0, and would not answer the CA: its operator has to upgrade both"
-            ));
-        }
         let (all, mut ours) = (routes.gateways.values(), BTreeSet::new());
         let host = if let Some(zone) = &wanted.zone {
             let server = routes.gateways.iter().find(|(_, one)| !one.dns.is_empty());

@@ -118,11 +118,6 @@ fn a_site_that_cannot_carry_the_call_is_named() {
     gateway(&mut picky, "paris").admitted = vec!["front".to_owned()];
     assert!(said(&picky).ends_with("paris does not admit namespace shop"));
     assert!(mirrored(&picky, "paris").is_empty());
-    for site in ["paris", "oslo"] {
-        let mut old = calling();
-        gateway(&mut old, site).announcement.format = None;
-        assert!(said(&old).contains(&format!("gateway of {site} is older")));
-    }
 
     let mut prefixed = calling();
     Arc::make_mut(&mut prefixed.real_names).insert("paris".to_owned(), Arc::default());

@@ -100,9 +100,4 @@ fn a_service_says_how_its_pods_are_called() {
             .1
     };
     assert!(to(&directory).affinity && to(&directory).h2c.contains("paris"));
-    let old = Arc::make_mut(&mut directory.gateways)
-        .get_mut("paris")
-        .unwrap();
-    old.announcement.format = None;
-    assert!(!to(&directory).affinity);
 }

@@ -53,16 +53,3 @@ fn both_sides_learn_of_pods_beyond_the_limit() {
     assert_eq!(problems(&with_pods(17, "db-15.peers"), "front"), "");
     assert_eq!(problems(&with_pods(16, ""), "db"), "");
 }
-
-#[test]
-fn with_an_older_gateway_only_the_service_has_a_name() {
-    for site in ["paris", "oslo"] {
-        let mut directory = with_pods(2, "db-0.peers");
-        let gateways = Arc::make_mut(&mut directory.gateways);
-        gateways.get_mut(site).unwrap().announcement.format = None;
-        assert_eq!(resolving(&directory, &[]), "");
-        let mirrored = directory.routes("paris", None).mirrored;
-        assert_eq!(Vec::from_iter(mirrored.into_keys()), ["shop/peers:80"]);
-        assert!(problems(&directory, "front").contains("is older than 0.6.0"));
-    }
-}

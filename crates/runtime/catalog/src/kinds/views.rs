@@ -87,7 +87,6 @@ views! {
     NodeSpec {
         site: String,
         node: Option<NodeId>,
-        reads: Option<BTreeSet<String>>,
         level: u32,
         api: Option<NodeApi>,
     }

@@ -17,8 +17,7 @@ const APPS: &str = "apps";
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct SealFile {
     pub(super) seal: Signed,
-    /// The hashes of revoked tokens, with their ends. A holder of version 0.6.0 drops them from the
-    /// seal, and may sign such a token again.
+    /// The hashes of revoked tokens, with their ends. A stored seal may lack them.
     pub(super) revoked: Revoked,
 }
 

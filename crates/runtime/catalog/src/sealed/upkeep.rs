@@ -82,7 +82,7 @@ impl Holding {
             .keys()
             .any(|hash| held.token(hash).is_none())
         {
-            // Version 0.6.0 has noted this revocation only in this node's file.
+            // This revocation is stored only in this node's file.
             self.take(&held.seal, None).await?;
         }
         if self.follow(catalog).await || self.held().keys.is_none() {

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use krake_access::identity::NodeApi;
 use krake_model::{GroupId, NodeId, Revision};
 use krake_node_catalog::kinds::{METRICS, PLACEMENT_DEFAULTS, views};
-use krake_node_catalog::{formats, level, records, restart};
+use krake_node_catalog::{records, restart};
 use krake_spec::definitions::Definitions;
 
 use super::sites::{CommittedSite, committed_site};
 use super::{Federation, metrics};
 
 /// The beginnings of all keys that [`Committed`] is read from.
-const SOURCES: [&str; 9] = [
+const SOURCES: [&str; 8] = [
     "sites/",
     "nodes/",
     records::MEMBERS,
@@ -22,7 +22,6 @@ const SOURCES: [&str; 9] = [
     records::FOUNDING_DEFAULTS,
     METRICS,
     PLACEMENT_DEFAULTS,
-    level::KEY,
 ];
 
 /// The sites of the federation, and the nodes that left it.
@@ -34,12 +33,6 @@ pub struct Committed {
     pub(super) departed: BTreeSet<NodeId>,
     /// The replica id of each member.
     pub(super) replicas: BTreeMap<NodeId, u64>,
-    /// The formats that all members read.
-    pub(super) formats: BTreeSet<String>,
-    /// The nodes that read [`formats::EXCLUSIVE`].
-    pub(super) knows_leases: BTreeSet<NodeId>,
-    /// The nodes that read [`formats::LOST_DATA`].
-    pub(super) knows_lost_data: BTreeSet<NodeId>,
     /// The last start that each node has ended in order.
     pub(super) stopped: BTreeMap<NodeId, u64>,
     pub(super) definitions: Arc<Definitions>,
@@ -49,26 +42,11 @@ pub struct Committed {
 
 impl Committed {
     pub(super) fn exchanges(&self) -> bool {
-        self.formats.contains(formats::EXCHANGE)
-            && self.definitions.defaults.exchanges != Some(false)
+        self.definitions.defaults.exchanges != Some(false)
     }
 }
 
 impl Federation {
-    /// The Node objects, with the formats that members read which have never started.
-    pub(super) fn node_objects(&self) -> Vec<views::Node> {
-        let (level, own) = (level::of(&self.catalog), Some(self.own));
-        let nodes = self.catalog.read_all(&records::objects("nodes", "").view());
-        let complete = |(_, mut node, _): (_, views::Node, _)| {
-            // This node runs, and is about to write its formats.
-            if node.spec.node != own {
-                formats::assume(&mut node, level);
-            }
-            node
-        };
-        nodes.into_iter().map(complete).collect()
-    }
-
     pub(super) fn committed(&self) -> Arc<Committed> {
         let revision = self.catalog.revision(GroupId::META);
         let mut known = self.sites.lock();
@@ -88,15 +66,13 @@ impl Federation {
                 .map(|site| site.with_gateways(&self.catalog))
                 .collect();
             let members = self.catalog.members();
-            let nodes = self.node_objects();
+            let nodes = self.catalog.read_all(&records::objects("nodes", "").view());
+            let nodes: Vec<views::Node> = nodes.into_iter().map(|(_, node, _)| node).collect();
             let api_of =
                 |node: &views::Node| Some((node.spec.site.clone(), node.spec.api.clone()?));
             let committed = Committed {
                 sources,
                 apis: nodes.iter().filter_map(api_of).collect(),
-                formats: formats::common(members.iter().map(|member| member.node), &nodes),
-                knows_leases: formats::readers(formats::EXCLUSIVE, &nodes),
-                knows_lost_data: formats::readers(formats::LOST_DATA, &nodes),
                 stopped: nodes.iter().filter_map(restart::announced).collect(),
                 definitions: {
                     let new = metrics::definitions(&self.catalog, &self.genesis);

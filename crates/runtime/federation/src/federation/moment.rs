@@ -102,14 +102,6 @@ impl World for Moment {
         self.committed.departed.contains(node)
     }
 
-    fn knows_leases(&self, node: &NodeId) -> bool {
-        self.committed.knows_leases.contains(node)
-    }
-
-    fn knows_lost_data(&self, node: &NodeId) -> bool {
-        self.committed.knows_lost_data.contains(node)
-    }
-
     fn isolated(&self) -> bool {
         self.opinions.is_isolated()
     }

@@ -67,7 +67,7 @@ pub(super) fn no_transfers(record: Option<&GatewayRecord>) -> Option<Arc<str>> {
         Some(record) if record.announcement.pods.is_none() => "its gateway has no `gateway.pods`",
         Some(record) => match &record.transfers {
             Some(ability) => return ability.as_ref().err().map(|why| why.as_str().into()),
-            None => "it has not checked its cluster yet, or the federation is below level 3",
+            None => "it has not checked its cluster yet",
         },
     };
     Some(format!("{why}; see docs/operate/transfers.md").into())

@@ -21,10 +21,8 @@ use krake_model::keys::{FORCED, MEMBER_FINALIZER};
 use krake_model::{AppKey, GroupId, Member, NodeId, Revision, Viewed as _};
 use krake_node_catalog::catalog::{Catalog, PATIENCE, put};
 use krake_node_catalog::clock::now;
-use krake_node_catalog::level::Feature;
 use krake_node_catalog::records::{self, Departure, Leaving};
 use krake_owner::world::{Liveness, World as _};
-use krake_workload::data::{Fate, fate_at};
 use serde_json::Value;
 use tracing::{debug, info, warn};
 
@@ -381,21 +379,9 @@ async fn rest(federation: &Federation, leaver: &Leaver) -> anyhow::Result<Rest> 
     })
 }
 
-/// Whether an application stays behind with its data when a site leaves. One that its user is
-/// moving away or deleting does not.
-fn stays_with_data(catalog: &Catalog, app: &AppKey, site: &str) -> bool {
-    let object = catalog.read(&records::app_key(app));
-    object.is_some_and(|(app, _)| {
-        let pin = &app["spec"]["placement"]["pin"];
-        let is_sent_away = pin["volumes"].is_string() && pin["site"] != site;
-        fate_at(&app, site) == Some(Fate::Waits) && !is_sent_away && !app.view().is_deleted()
-    })
-}
-
 /// The copies at a member. `silent` are backends that do not answer.
 fn copies_at(federation: &Federation, node: &NodeId, silent: &[Target]) -> Copies {
     let catalog = &federation.catalog;
-    let hands_over = Feature::Transfers.is_allowed(catalog);
     let mut found = Copies::default();
     let mut take = |app: &AppKey, target: &Target, is_going: bool| {
         if target.node == *node {
@@ -411,11 +397,6 @@ fn copies_at(federation: &Federation, node: &NodeId, silent: &[Target]) -> Copie
     for group in catalog.shard_groups() {
         for (_, assign, _) in catalog.read_all(&records::assignments().within(group)) {
             for copy in &assign.copies {
-                let is_own = copy.target.node == *node && copy.role == CopyRole::Active;
-                if is_own && !hands_over && stays_with_data(catalog, &assign.app, &copy.target.site)
-                {
-                    continue;
-                }
                 take(&assign.app, &copy.target, copy.role == CopyRole::Deleting);
             }
             // During the last pass, the old site has no copy, but the only complete data.

@@ -39,7 +39,7 @@ pub async fn admit(
     match try_admit(federation, from, request, knows).await {
         Ok(reply) => reply,
         Err((code, message)) => {
-            // Every new node first asks as an old one does.
+            // Every new node first offers a lower level than it knows.
             if code != level::TOO_OLD {
                 info!(%from, code, message, "a node was not admitted");
             }
@@ -58,6 +58,9 @@ async fn try_admit(
     knows: u32,
 ) -> Result<JoinReply, JoinError> {
     let catalog = &federation.catalog;
+    if let Some(why) = federation.pause.lock().clone() {
+        return Err(("krake::level", why));
+    }
     let own = federation
         .genesis
         .federation_id()
@@ -235,7 +238,7 @@ async fn admit_again(
     lost: u64,
 ) -> Result<JoinReply, JoinError> {
     let unavailable = |message| ("krake::unavailable", message);
-    let replaced = replace_replica(&federation.catalog, node, Some(lost)).await;
+    let replaced = replace_replica(&federation.catalog, node, lost).await;
     match replaced.map_err(unavailable)? {
         Reply::Readmitted { replica, .. } | Reply::Replica(replica) => {
             admitted(federation, replica)

@@ -7,11 +7,10 @@ use std::time::Duration;
 
 use anyhow::bail;
 use async_trait::async_trait;
-use krake_config::Config;
 use krake_consensus::{Command, Expect, Host, Owner};
 use krake_gossip::{Handler, Network, NetworkConfig, Peer};
 use krake_model::member::{SignedInvitation, join_proof_bytes};
-use krake_model::{Genesis, GroupId, Invitation, Member, NodeId};
+use krake_model::{Genesis, GroupId, Invitation, Member, NodeId, SiteRecord};
 use krake_node_catalog::admin_token::new_token;
 use krake_node_catalog::catalog::{Catalog, PATIENCE, put};
 use krake_node_catalog::clock::now;
@@ -40,6 +39,28 @@ const READMIT_TIME: Duration = Duration::from_secs(60);
 const READMIT_ANSWER_TIME: Duration = Duration::from_secs(15);
 /// The pause between two requests for a replica id.
 const READMIT_PAUSE: Duration = Duration::from_millis(500);
+
+/// A site that is about to become a member.
+#[derive(Debug)]
+pub struct Newcomer {
+    /// The data directory of its node.
+    pub data_dir: PathBuf,
+    /// What it says about itself.
+    pub site: SiteRecord,
+    /// The addresses at which members reach its node.
+    pub addresses: Vec<String>,
+}
+
+/// The settings of a new federation.
+#[derive(Debug)]
+pub struct Founding {
+    /// Its name.
+    pub name: String,
+    /// The number of its shards.
+    pub shards: u16,
+    /// Whether the sockets of operators are limited to their own sites.
+    pub limit_operators: Option<bool>,
+}
 
 /// The result of [`init`], for its user.
 #[derive(Debug)]
@@ -72,12 +93,12 @@ fn put_in_place(data: &DataDir, prepared: &Path) -> anyhow::Result<PathBuf> {
     Ok(path)
 }
 
-fn member(config: &Config, identity: &Identity, replica: u64) -> Member {
+fn member(newcomer: &Newcomer, identity: &Identity, replica: u64) -> Member {
     Member {
         node: identity.node(),
         replica,
-        site: config.site_record(),
-        addresses: config.advertised(),
+        site: newcomer.site.clone(),
+        addresses: newcomer.addresses.clone(),
         joined_at: now(),
     }
 }
@@ -86,21 +107,20 @@ fn member(config: &Config, identity: &Identity, replica: u64) -> Member {
 ///
 /// # Errors
 /// When the directory is in use or belongs to a federation, or cannot be written.
-pub async fn init(config: &Config) -> anyhow::Result<Founded> {
-    config.check_metrics(&krake_model::metric::default_definitions())?;
-    let data = DataDir::open(&config.node.data_dir)?;
+pub async fn init(newcomer: &Newcomer, founding: Founding) -> anyhow::Result<Founded> {
+    let data = DataDir::open(&newcomer.data_dir)?;
     data.require_fresh()?;
     data.forget_departure()?;
     let identity = data.identity(rand::random)?;
     let genesis = Genesis {
-        name: config.federation.name.clone(),
+        name: founding.name,
         founder: identity.node(),
-        shard_count: config.federation.shards,
+        shard_count: founding.shards,
         metrics: krake_model::metric::founding_definitions(),
         weights: krake_model::metric::founding_weights(),
         nonce: rand::random(),
     };
-    let own = member(config, &identity, 1);
+    let own = member(newcomer, &identity, 1);
     let (token, token_record) = new_token(Expect::Absent);
     let boot = data.next_boot()?;
     let owner = owner_of(&genesis, identity.node())?;
@@ -139,8 +159,7 @@ pub async fn init(config: &Config) -> anyhow::Result<Founded> {
     ];
     operations.extend(crate::built_in::at_founding(&genesis));
     operations.extend(
-        config
-            .federation
+        founding
             .limit_operators
             .map(krake_node_catalog::operators::set_limited),
     );
@@ -208,13 +227,13 @@ pub(super) async fn outside(
 }
 
 fn request_of(
-    config: &Config,
+    newcomer: &Newcomer,
     identity: &Identity,
     invitation: &Invitation,
     signed: SignedInvitation,
 ) -> anyhow::Result<Box<JoinRequest>> {
-    let site = config.site_record();
-    let addresses = config.advertised();
+    let site = newcomer.site.clone();
+    let addresses = newcomer.addresses.clone();
     let proof = identity.sign(&join_proof_bytes(
         &invitation.federation,
         &invitation.id,
@@ -282,9 +301,9 @@ fn next_offer(offered: u32, newest: u32, reply: Option<&JoinReply>) -> Option<u3
 /// # Errors
 /// When the token is damaged, expired, used or revoked, when no contact answers, or when the data
 /// directory is in use or belongs to a federation.
-pub async fn join(config: &Config, token: &str) -> anyhow::Result<String> {
+pub async fn join(newcomer: &Newcomer, token: &str) -> anyhow::Result<String> {
     let (signed, invitation) = invitation_of(token)?;
-    let data = DataDir::open(&config.node.data_dir)?;
+    let data = DataDir::open(&newcomer.data_dir)?;
     data.require_fresh()?;
     data.forget_departure()?;
     let identity = data.identity(rand::random)?;
@@ -295,20 +314,17 @@ pub async fn join(config: &Config, token: &str) -> anyhow::Result<String> {
     };
     let prepared = prepare_catalog(&data, owner)?;
     let network = outside(&invitation, *identity.seed()).await?;
-    let request = request_of(config, &identity, &invitation, signed)?;
+    let request = request_of(newcomer, &identity, &invitation, signed)?;
     let mut failures = Vec::new();
     let mut contacts = contacts_of(&invitation);
     if let Some(first) = network.first_to_answer(&contacts, JOIN_TIME / 4).await {
         contacts[..=first].rotate_right(1);
     }
     for Peer { node, addresses } in &contacts {
-        let mut offered = level::FIRST;
+        // A member that accepts the first offer is below the floor, and so this node waits for it.
+        let mut offered = level::FLOOR - 1;
         let answer = loop {
-            let knock = match offered {
-                level::FIRST => Knock::Join(request.clone()),
-                _ => Knock::JoinAt(request.clone(), offered),
-            };
-            let knock = rpc::encode(&knock)?;
+            let knock = rpc::encode(&Knock::JoinAt(request.clone(), offered))?;
             let answer = network.join(*node, addresses, &knock, JOIN_TIME).await;
             let reply = answer
                 .as_ref()
@@ -350,7 +366,7 @@ pub async fn join(config: &Config, token: &str) -> anyhow::Result<String> {
                     }
                     // The answering node's replica may not have this member yet.
                     if !members.iter().any(|member| member.node == identity.node()) {
-                        members.push(member(config, &identity, replica));
+                        members.push(member(newcomer, &identity, replica));
                     }
                     put_in_place(&data, &prepared)?;
                     data.set_level(offered)?;
@@ -523,11 +539,14 @@ mod tests {
             let next = |offered: &u32| {
                 next_offer(*offered, newest, (*offered < level).then_some(&too_old))
             };
-            std::iter::successors(Some(level::FIRST), next).last()
+            std::iter::successors(Some(level::FLOOR - 1), next).last()
         };
-        for level in 1..=5 {
-            assert_eq!(last_offer(level, 5), Some(level));
+        for level in level::FLOOR - 1..=level::NEWEST {
+            assert_eq!(last_offer(level, level::NEWEST), Some(level));
         }
-        assert_eq!(last_offer(3, 2), Some(2));
+        assert_eq!(
+            last_offer(level::NEWEST + 1, level::NEWEST),
+            Some(level::NEWEST)
+        );
     }
 }

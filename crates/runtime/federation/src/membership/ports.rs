@@ -3,12 +3,11 @@
 //! The new site says a random word at each port, and the member tells only where it has heard that
 //! word. So an invitation cannot be used to find out what else the member's network has.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use futures::future::join_all;
-use krake_setup::Port;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::task::JoinSet;
@@ -114,6 +113,17 @@ async fn speak(port: &Port, word: Word, speakers: &mut JoinSet<()>) -> std::io::
     Ok(())
 }
 
+/// A port of a new site.
+#[derive(Debug)]
+pub struct Port {
+    /// Where the site listens.
+    pub listen: SocketAddr,
+    /// `HOST:PORT` as others are told.
+    pub told: String,
+    /// Whether it is for UDP. Otherwise it is for TCP.
+    pub is_udp: bool,
+}
+
 /// Has a member try the ports of this machine. Returns its site, and whether each port is open.
 ///
 /// # Errors
@@ -145,7 +155,7 @@ pub async fn try_from_outside(token: &str, ports: &[Port]) -> anyhow::Result<(St
         .join(member.node, &member.addresses, &knock, TRIAL_TIME)
         .await;
     speakers.shutdown().await;
-    match rpc::decode(&answer.context("the member has refused, or is of an older version")?)? {
+    match rpc::decode(&answer.context("the member has refused")?)? {
         JoinReply::Ports(site, open) => Ok((site, open)),
         _ => bail!("the member has answered another question"),
     }

@@ -18,7 +18,7 @@ const ATTEMPTS_MAX: usize = 20;
 const FRESH_WITHIN: Duration = Duration::from_secs(3);
 
 /// Answers a member that lost its catalog and needs another replica id than `lost`.
-pub async fn reply(catalog: &Catalog, from: NodeId, lost: Option<u64>) -> Reply {
+pub async fn reply(catalog: &Catalog, from: NodeId, lost: u64) -> Reply {
     let replaced = replace_replica(catalog, from, lost).await;
     replaced.unwrap_or_else(|message| Reply::Error { message })
 }
@@ -34,7 +34,7 @@ pub async fn reply(catalog: &Catalog, from: NodeId, lost: Option<u64>) -> Reply 
 pub(super) async fn replace_replica(
     catalog: &Catalog,
     node: NodeId,
-    lost: Option<u64>,
+    lost: u64,
 ) -> Result<Reply, String> {
     let meta = GroupId::META;
     let fresh = || async {
@@ -48,7 +48,7 @@ pub(super) async fn replace_replica(
             return Err("this node is not a member; join with a token".to_owned());
         };
         let known = member.replica;
-        if known != NO_REPLICA && lost.is_some_and(|lost| lost != known) {
+        if known != NO_REPLICA && lost != known {
             return Ok(Reply::Replica(known));
         }
         if let Some(group) = unknown_here(catalog) {
@@ -184,8 +184,8 @@ mod tests {
             Ok(Reply::Readmitted { replica, .. }) => Some(*replica),
             _ => None,
         };
-        let (one, other) = tokio::join!(ask(1, Some(3)), ask(1, Some(3)));
-        let late = ask(1, Some(3)).await;
+        let (one, other) = tokio::join!(ask(1, 3), ask(1, 3));
+        let late = ask(1, 3).await;
         let replies = [one, other, late];
         assert_eq!(replies.iter().filter_map(given).collect::<Vec<_>>(), [4]);
         let told = replies
@@ -193,14 +193,14 @@ mod tests {
             .filter(|reply| **reply == Ok(Reply::Replica(4)));
         assert_eq!(told.count(), 2);
         // The new replica may be lost as well.
-        assert_eq!(given(&ask(1, Some(4)).await), Some(5));
+        assert_eq!(given(&ask(1, 4).await), Some(5));
         // After a restore a member has no replica id, whatever it had before.
-        assert_eq!(given(&ask(2, Some(9)).await), Some(6));
-        assert_eq!(ask(2, Some(9)).await, Ok(Reply::Replica(6)));
+        assert_eq!(given(&ask(2, 9).await), Some(6));
+        assert_eq!(ask(2, 9).await, Ok(Reply::Replica(6)));
         let replicas: Vec<u64> = catalog.members().iter().map(|m| m.replica).collect();
         assert_eq!(replicas, [1, 5, 6]);
         // Without this replica the group would have no majority.
-        assert!(ask(0, Some(1)).await.unwrap_err().contains("backup"));
+        assert!(ask(0, 1).await.unwrap_err().contains("backup"));
         catalog.stop().await;
     }
 }

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use itertools::Itertools as _;
 use krake_consensus::{Expect, Operation};
 use krake_model::{GroupId, Member};
 use krake_node_catalog::catalog::{Catalog, PATIENCE};
 use krake_node_catalog::kinds::views;
-use krake_node_catalog::level::{self, Feature, NEWEST, of};
-use krake_node_catalog::{formats, records};
+use krake_node_catalog::level::{self, FLOOR, FLOOR_VERSION, NEWEST, of};
+use krake_node_catalog::records;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{info, warn};
@@ -55,29 +56,7 @@ pub enum Unfinished {
 /// # Errors
 /// When a member is old or silent. Nothing has changed then.
 pub async fn finish(federation: &Federation) -> Result<u32, Unfinished> {
-    let (catalog, meta) = (&federation.catalog, GroupId::META);
-    let unavailable = |error: &dyn std::error::Error| Unfinished::Unavailable(error.to_string());
-    catalog
-        .catch_up(&[meta])
-        .await
-        .map_err(|error| unavailable(&error))?;
-    // Read before the members: a node that joins meanwhile changes this record.
-    let joined = catalog.get(meta, records::NEXT_REPLICA);
-    let before = of(catalog);
-    if before < NEWEST {
-        check_members(federation, before).await?;
-        let expect = joined.map_or(Expect::Absent, |entry| Expect::Revision(entry.modified));
-        let check = Operation::Check {
-            key: records::NEXT_REPLICA.to_owned(),
-            expect,
-        };
-        let command = vec![check, level::key().put(&NEWEST, Expect::Any)];
-        catalog
-            .propose(meta, command)
-            .await
-            .map_err(|error| unavailable(&error))?;
-        info!(level = NEWEST, "the level of the federation was raised");
-    }
+    let (catalog, before) = (&federation.catalog, raise(federation, NEWEST).await?);
     let deadline = Instant::now() + PATIENCE;
     loop {
         let nodes = catalog
@@ -100,69 +79,113 @@ pub async fn finish(federation: &Federation) -> Result<u32, Unfinished> {
     }
 }
 
-/// The question that only a program that knows `level` answers. Version 0.5.0 knows level 2, but
-/// not [`Request::NewestLevel`], so it gets a question about kept volumes.
-fn question_about(level: u32) -> Request {
-    match level <= Feature::KeptVolumes.level() {
-        true => Request::FindClaims(krake_model::AppKey::new("", ""), Vec::new()),
-        false => Request::NewestLevel,
-    }
+/// Why a node waits that has just started below the [`FLOOR`].
+pub fn first_pause() -> String {
+    pause_for("this node has not asked all members yet")
 }
 
-/// Whether the answer to [`question_about`] shows that the member's program knows `level`.
-fn shows_level(reply: &Reply, level: u32) -> bool {
-    match reply {
-        Reply::Backends(_) => level <= Feature::KeptVolumes.level(),
-        Reply::NewestLevel(newest) => level <= *newest,
-        _ => false,
-    }
+fn pause_for(why: &str) -> String {
+    format!("nothing is placed, moved or changed until the federation has level {FLOOR}: {why}")
 }
 
-/// Asks every member now. Its Node object may be from before a restart with an older program.
-async fn check_members(federation: &Federation, before: u32) -> Result<(), Unfinished> {
-    let mut old = federation.not_reading(formats::VOLUMES);
-    let members = federation.catalog.members();
-    let others = members
-        .iter()
-        .filter(|member| member.node != federation.own && !old.contains(&member.site.name));
-    let asked = others.map(async |member: &Member| {
-        let question = question_about(NEWEST);
-        (
-            member.site.name.clone(),
-            ask(&federation.network, member.node, &question).await,
-        )
-    });
-    let mut silent = Vec::new();
-    for (site, reply) in futures::future::join_all(asked).await {
-        match reply {
-            Ok(reply) if shows_level(&reply, NEWEST) => {}
-            Ok(_) => old.push(site),
-            Err(_) => silent.push(site),
+/// Raises the federation to the [`FLOOR`] as soon as all members know that level. Meanwhile it
+/// keeps the reason in [`Federation::pause`] current. Each waiting node does this, because the
+/// leader may be one of the last release.
+pub async fn reach_floor(federation: &Federation) {
+    loop {
+        let raised = raise(federation, FLOOR).await;
+        let why = match raised {
+            Err(Unfinished::Refused(why) | Unfinished::Unavailable(why))
+                if of(&federation.catalog) < FLOOR =>
+            {
+                pause_for(&why)
+            }
+            _ => return,
+        };
+        if federation.pause.lock().replace(why.clone()).as_ref() != Some(&why) {
+            warn!("{why}");
         }
+        tokio::time::sleep(INTERVAL).await;
     }
+}
+
+/// Raises the level to `wanted`, unless it is that high already. Returns the level before.
+async fn raise(federation: &Federation, wanted: u32) -> Result<u32, Unfinished> {
+    let (catalog, meta) = (&federation.catalog, GroupId::META);
+    let is_current = catalog.catch_up(&[meta]).await;
+    // Read before the members: a node that joins meanwhile changes the first record.
+    let [joined, stored] = [records::NEXT_REPLICA, level::KEY].map(|key| {
+        let entry = catalog.get(meta, key);
+        entry.map_or(Expect::Absent, |entry| Expect::Revision(entry.modified))
+    });
+    let before = of(catalog);
+    // Without a quorum, the names of the silent members say more than the error.
+    if before < wanted {
+        check_members(federation, before, wanted).await?;
+    }
+    is_current.map_err(|error| Unfinished::Unavailable(error.to_string()))?;
+    if before < wanted {
+        let check = Operation::Check {
+            key: records::NEXT_REPLICA.to_owned(),
+            expect: joined,
+        };
+        let written = catalog.propose(meta, vec![check, level::key().put(&wanted, stored)]);
+        (written.await).map_err(|error| Unfinished::Unavailable(error.to_string()))?;
+        info!(level = wanted, "the level of the federation was raised");
+    }
+    Ok(before)
+}
+
+/// Asks every member now. Its Node object may be from before a restart with an older binary.
+async fn check_members(
+    federation: &Federation,
+    before: u32,
+    wanted: u32,
+) -> Result<(), Unfinished> {
+    let mut others = federation.catalog.members();
+    others.retain(|member| member.node != federation.own);
+    let asked = others.into_iter().map(async |member: Member| {
+        let known = match ask(&federation.network, member.node, &Request::NewestLevel).await {
+            Ok(Reply::NewestLevel(newest)) => Some(newest),
+            Ok(_) => Some(level::FIRST),
+            Err(_) => None,
+        };
+        (member.site.name, known)
+    });
+    let known = futures::future::join_all(asked).await;
+    obstacles(&known, wanted).map_or(Ok(()), |why| {
+        let why = format!("the level stays at {before}, because {why}");
+        Err(Unfinished::Refused(why))
+    })
+}
+
+/// What keeps the level below `wanted`. `known` has the highest level of each site that answers.
+fn obstacles(known: &[(String, Option<u32>)], wanted: u32) -> Option<String> {
+    let of_sites = |is_meant: &dyn Fn(Option<u32>) -> bool, what: &str, help: &str| {
+        let sites = known.iter().filter(|(_, level)| is_meant(*level));
+        let sites = sites.map(|(site, _)| site).join(", ");
+        (!sites.is_empty()).then(|| format!("these sites {what}: {sites}. {help}"))
+    };
     let problems = [
-        (
-            old,
-            "run an older krake-node, or have not started yet",
+        of_sites(
+            &|level| level.is_some_and(|level| level < FLOOR),
+            &format!("run a krake-node older than {FLOOR_VERSION}"),
+            &format!(
+                "Upgrade them. To upgrade without this pause, install {FLOOR_VERSION} at every site and run `krakectl upgrade finish` there first"
+            ),
+        ),
+        of_sites(
+            &|level| level.is_some_and(|level| (FLOOR..wanted).contains(&level)),
+            "run an older krake-node",
             "Upgrade them",
         ),
-        (
-            silent,
+        of_sites(
+            &|level| level.is_none(),
             "are silent",
             "Start them, or remove lost ones with `krakectl delete site NAME --force`",
         ),
     ];
-    let problems = problems.into_iter().filter(|(sites, ..)| !sites.is_empty());
-    let problems: Vec<String> = problems
-        .map(|(sites, what, help)| format!("these sites {what}: {}. {help}", sites.join(", ")))
-        .collect();
-    match problems.is_empty() {
-        true => Ok(()),
-        false => Err(Unfinished::Refused(format!(
-            "the level stays at {before}, because {}",
-            problems.join("; and ")
-        ))),
-    }
+    Some(problems.iter().flatten().join("; and ")).filter(|all| !all.is_empty())
 }
 
 #[cfg(test)]
@@ -170,18 +193,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_level_needs_members_that_know_it() {
-        assert!(matches!(question_about(2), Request::FindClaims(..)));
-        assert!(matches!(question_about(3), Request::NewestLevel));
-        let known = |reply: Reply| [2, 3, 4].map(|level| shows_level(&reply, level));
-        assert_eq!(
-            known(Reply::Backends(Default::default())),
-            [true, false, false]
-        );
-        assert_eq!(known(Reply::NewestLevel(3)), [true, true, false]);
-        assert!(
-            !shows_level(&Reply::NewestLevel(5), NEWEST),
-            "0.8.0 is too old"
-        );
+    fn a_level_waits_for_each_member_that_is_silent_or_does_not_know_it() {
+        let said = |level, wanted| obstacles(&[("oslo".to_owned(), level)], wanted);
+        assert_eq!(said(Some(FLOOR), FLOOR), None);
+        assert_eq!(said(Some(NEWEST), NEWEST), None);
+        for (level, wanted, words) in [
+            (Some(FLOOR), NEWEST, "an older krake-node: oslo"),
+            (Some(FLOOR - 1), FLOOR, "older than 0.8.0: oslo"),
+            (Some(FLOOR - 1), FLOOR, "`krakectl upgrade finish` there"),
+            (None, FLOOR, "silent: oslo"),
+        ] {
+            assert!(said(level, wanted).unwrap().contains(words), "{words}");
+        }
     }
 }

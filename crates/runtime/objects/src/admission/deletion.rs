@@ -11,7 +11,6 @@ use krake_model::kinds::{Storage, stored_as};
 use krake_model::plain::{APP, app_of};
 use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::kinds::access::{QUOTAS, ROLE_BINDINGS, ROLES};
-use krake_node_catalog::level::Feature;
 use krake_node_catalog::{records, volumes};
 use krake_plain::garbage::{self, ORPHAN};
 use krake_plain::rights::is_for_accounts;
@@ -149,20 +148,19 @@ impl Checks {
             }
         } else if matches!(class, Class::Plain | Class::Custom) && garbage::asks_to_orphan(options)
         {
-            hold.finalizers.extend(self.orphaning(object)?);
+            hold.finalizers.push(orphaning(object)?);
         }
         Ok(hold)
     }
+}
 
-    /// The finalizer that keeps the dependents of a plain object, if they would go with it.
-    fn orphaning(&self, object: &Value) -> Result<Option<String>, ApiError> {
-        let collects = Feature::GarbageCollection.is_allowed(self.catalog());
-        if collects && object.view().is_deleted() && !garbage::is_orphaning(object) {
-            return Err(ApiError::forbidden(format!(
-                "{} is already being deleted with its dependents: to keep one, remove its ownerReferences",
-                krake_workload::title(object)
-            )));
-        }
-        Ok(collects.then(|| ORPHAN.to_owned()))
+/// The finalizer that keeps the dependents of a plain object.
+fn orphaning(object: &Value) -> Result<String, ApiError> {
+    if object.view().is_deleted() && !garbage::is_orphaning(object) {
+        return Err(ApiError::forbidden(format!(
+            "{} is already being deleted with its dependents: to keep one, remove its ownerReferences",
+            krake_workload::title(object)
+        )));
     }
+    Ok(ORPHAN.to_owned())
 }

@@ -7,8 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use krake_kube_api::Cause;
 use krake_model::Viewed as _;
 use krake_model::keys::IGNORE_FIELDS;
-use krake_node_catalog::catalog::Catalog;
-use krake_node_catalog::level::Feature;
 use krake_workload::ignored::{self, Field};
 use krake_workload::possible::{Content, Possible};
 use krake_workload::title;
@@ -85,7 +83,6 @@ fn check_requests(old: &Value, object: &Value) -> Result<(), Cause> {
 
 /// Refuses a field that cannot be ignored, unless the stored object names it already.
 pub(crate) fn check(
-    catalog: &Catalog,
     has_quota: impl Fn() -> bool,
     old: Option<&Value>,
     object: &Value,
@@ -103,7 +100,6 @@ pub(crate) fn check(
             fields.extend(ignored::named(&one.object));
         }
     }
-    let is_allowed = Feature::IgnoredFields.is_allowed(catalog);
     let has_quota = LazyCell::new(has_quota);
     for one in annotated(object, &content) {
         let title = title(&one.object);
@@ -111,9 +107,6 @@ pub(crate) fn check(
         for field in ignored::named(&one.object) {
             let why = match field.obstacle(&one.object) {
                 _ if known.is_some_and(|known| known.contains(&field)) => continue,
-                _ if !is_allowed => {
-                    format!("that {}", Feature::IgnoredFields.needs())
-                }
                 Some(why) => why.to_owned(),
                 // A user could otherwise lower a number in the manifest while the site keeps it.
                 None if field.0.starts_with(&["spec".to_owned()]) && *has_quota => {

@@ -1,4 +1,4 @@
-//! Checks the annotations of Jobs, and `ttlAfterFinished`.
+//! Checks the annotations of Jobs.
 //!
 //! Only what a write adds is refused, because an earlier version has accepted any annotation.
 
@@ -6,10 +6,7 @@ use std::collections::BTreeMap;
 
 use krake_kube_api::Cause;
 use krake_model::Viewed as _;
-use krake_model::keys::FINISH_WITHIN;
-use krake_model::keys::{REQUIRE, RESUMABLE};
-use krake_node_catalog::catalog::Catalog;
-use krake_node_catalog::level::Feature;
+use krake_model::keys::REQUIRE;
 use krake_node_federation::federation::Federation;
 use krake_spec::constraint;
 use krake_workload::annotations;
@@ -46,10 +43,7 @@ pub(super) fn wrong_constraint(
     let text = object.view().annotation(REQUIRE)?;
     (old.and_then(|old| old.view().annotation(REQUIRE)) != Some(text)).then_some(())?;
     let (all, definitions) = (JobSettings::of(object).require(), federation.definitions());
-
-    let why = if !Feature::Work.is_allowed(&federation.catalog) {
-        Feature::Work.needs()
-    } else if !has_end(object) || is_lasting_pod(object) {
+    let why = if !has_end(object) || is_lasting_pod(object) {
         "has an effect only on work that runs once: use `krakectl set --require`".to_owned()
     } else if old.is_some() && object["spec"]["restartPolicy"] == "Never" {
         "cannot change in a Pod that would fail in a move: create another Pod".to_owned()
@@ -76,22 +70,14 @@ pub(super) fn warning(old: Option<&Value>, job: &Value) -> Option<String> {
 }
 
 /// The faults of an Application, by a key that is the same wherever the fault is written.
-fn faults(application: &Value, allows: &dyn Fn(Feature) -> bool) -> BTreeMap<String, Cause> {
-    let (mut faults, is_allowed) = (BTreeMap::new(), allows(Feature::WaitingJobs));
-    let needs = Feature::WaitingJobs.needs();
-    if !is_allowed && !application["spec"]["ttlAfterFinished"].is_null() {
-        faults.insert(String::new(), Cause::new("spec.ttlAfterFinished", &needs));
-    }
+fn faults(application: &Value) -> BTreeMap<String, Cause> {
+    let mut faults = BTreeMap::new();
     for possible in Content::of(application).objects(|_| true) {
         let why = match annotations::check(&possible.object)
             .and_then(|()| check_queue(application, &possible.object))
             .and_then(|()| Timing::read(&possible.object))
         {
             Err(why) => why,
-            Ok(Some(_)) if !is_allowed => format!("{FINISH_WITHIN} {needs}"),
-            Ok(Some(timing)) if timing.is_resumable && !allows(Feature::Pauses) => {
-                format!("{RESUMABLE} {}", Feature::Pauses.needs())
-            }
             Ok(timing) => match possible.original.map(Timing::read) {
                 // The owner reads the manifests before it has chosen a site.
                 Some(Ok(written)) if written != timing => {
@@ -108,17 +94,13 @@ fn faults(application: &Value, allows: &dyn Fn(Feature) -> bool) -> BTreeMap<Str
 }
 
 /// The first fault that the Application `new` has, and `old` had not.
-pub(crate) fn new_fault(catalog: &Catalog, old: &Value, new: &Value) -> Option<Cause> {
+pub(crate) fn new_fault(old: &Value, new: &Value) -> Option<Cause> {
     if old["spec"] == new["spec"] {
         return None;
     }
-    added(old, new, &|feature| feature.is_allowed(catalog))
-}
-
-fn added(old: &Value, new: &Value, allows: &dyn Fn(Feature) -> bool) -> Option<Cause> {
-    let mut found = faults(new, allows);
+    let mut found = faults(new);
     if !found.is_empty() {
-        let known = faults(old, allows);
+        let known = faults(old);
         found.retain(|key, _| !known.contains_key(key));
     }
     found.into_values().next()
@@ -126,7 +108,7 @@ fn added(old: &Value, new: &Value, allows: &dyn Fn(Feature) -> bool) -> Option<C
 
 #[cfg(test)]
 mod tests {
-    use krake_model::keys::{DURATION, PREEMPTIBLE, PRIORITY, WITH_NAMESPACE};
+    use krake_model::keys::{FINISH_WITHIN, PREEMPTIBLE, PRIORITY, WITH_NAMESPACE};
     use serde_json::json;
 
     use super::*;
@@ -137,25 +119,12 @@ mod tests {
     }
 
     #[test]
-    fn a_resumable_job_needs_level_5() {
-        let mut app = app("2h");
-        let annotations = &mut app["spec"]["source"]["manifests"][0]["metadata"]["annotations"];
-        (annotations[RESUMABLE], annotations[DURATION]) = ("true".into(), "1h".into());
-        let at = |level| added(&Value::Null, &app, &|feature| feature.is_allowed_at(level));
-        assert!(at(4).unwrap().message.contains("needs level 5") && at(5).is_none());
-    }
-
-    #[test]
     fn only_what_a_write_adds_is_refused() {
-        let why = |old: &Value, new: &Value, is_allowed: bool| {
-            Some(added(old, new, &|_| is_allowed)?.message)
-        };
+        let why = |old: &Value, new: &Value| Some(new_fault(old, new)?.message);
         let (none, good, bad) = (Value::Null, app("1h"), app("soon"));
-        assert_eq!(why(&none, &good, true), None);
-        assert!(why(&good, &bad, true).unwrap().contains("not a duration"));
-        assert!(why(&none, &good, false).unwrap().contains("needs level 3"));
-        assert_eq!(why(&bad, &bad, true), None);
-        assert_eq!(why(&good, &good, false), None);
+        assert_eq!(why(&none, &good), None);
+        assert!(why(&good, &bad).unwrap().contains("not a duration"));
+        assert_eq!(why(&bad, &bad), None);
         for (key, value) in [
             (PRIORITY, "high"),
             (PREEMPTIBLE, "yes"),
@@ -163,10 +132,7 @@ mod tests {
         ] {
             let mut queued = good.clone();
             queued["spec"]["source"]["manifests"][0]["metadata"]["annotations"][key] = value.into();
-            assert!(why(&good, &queued, true).unwrap().starts_with(key));
+            assert!(why(&good, &queued).unwrap().starts_with(key));
         }
-        let mut expiring = good.clone();
-        expiring["spec"]["ttlAfterFinished"] = "1h".into();
-        assert!(why(&good, &expiring, false).is_some() && why(&good, &expiring, true).is_none());
     }
 }

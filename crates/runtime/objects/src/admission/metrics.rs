@@ -3,36 +3,17 @@
 use std::collections::BTreeSet;
 
 use krake_kube_api::{ApiError, Cause};
-use krake_model::metric::{
-    EMISSIONS, ENERGY_COST, MetricSpec, PlacementDefaultsSpec, built_in, default_definitions,
-};
-use krake_model::{ApplicationSpec, Viewed as _};
+use krake_model::Viewed as _;
+use krake_model::metric::{MetricSpec, PlacementDefaultsSpec, built_in, default_definitions};
 use krake_node_catalog::kinds::{DEFAULTS_NAME, GROUP};
+use krake_spec::FieldError;
 use krake_spec::definitions::{Definitions, check_defaults, check_metric};
 use krake_spec::expression::Expression;
-use krake_spec::{FieldError, metrics_of};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-/// Why metrics cannot be defined yet.
-pub(super) const TOO_EARLY: &str = "metrics cannot be changed before all sites know such objects: the node of at least one is older, or has not started yet (krakectl get nodes shows versions)";
 /// The most applications that a message names.
 const NAMED_MAX: usize = 5;
-
-/// Errors for metrics that nodes of earlier versions do not know. They would take an application
-/// that uses one for invalid.
-pub(super) fn newer(spec: &ApplicationSpec) -> Vec<FieldError> {
-    let built_in = built_in(&default_definitions()).into_iter();
-    let built_in = built_in.map(|(name, spec)| (name, spec.definition()));
-    let used = metrics_of(spec, &built_in.collect());
-    let newer = [EMISSIONS, ENERGY_COST].into_iter();
-    let newer = newer.filter(|metric| used.contains(*metric));
-    let errors = newer.map(|metric| FieldError {
-        path: "spec.placement".to_owned(),
-        message: format!("`{metric}` cannot be used before all sites know this metric: the node of at least one is older, or has not started yet (krakectl get nodes shows versions)"),
-    });
-    errors.collect()
-}
 
 pub(super) fn admit_metric(object: &Value, definitions: &Definitions) -> Result<(), ApiError> {
     let name = object.view().name();

@@ -8,10 +8,8 @@ use krake_model::command::Action;
 use krake_model::decision::Target;
 use krake_model::volume::VolumeSpec;
 use krake_model::{AppKey, ApplicationSpec, GroupId, Viewed as _};
-use krake_node_catalog::kinds::access::QUOTAS;
-use krake_node_catalog::kinds::{PLACEMENT_DEFAULTS, spec_of};
-use krake_node_catalog::level::Feature;
-use krake_node_catalog::{formats, records, volumes};
+use krake_node_catalog::kinds::spec_of;
+use krake_node_catalog::{records, volumes};
 use krake_node_federation::federation::Federation;
 use krake_owner::world::{Liveness, World as _};
 use krake_workload::data::{Claims, copying, guards_data};
@@ -19,94 +17,6 @@ use krake_workload::machines;
 use serde_json::Value;
 
 use super::{Mode, Write, transfers};
-
-/// The fields that older nodes would misread, by the plural of their kind.
-const OF_LEVEL: [(&str, &str); 10] = [
-    ("applications", "/spec/source/namespace"),
-    ("applications", "/spec/expose"),
-    ("applications", "/spec/overrides"),
-    ("applications", "/spec/rollout"),
-    ("applications", "/spec/placement/sites"),
-    ("applications", "/spec/placement/with"),
-    ("applications", "/spec/placement/apart"),
-    ("applications", "/spec/placement/pin"),
-    ("applications", "/spec/migration/overlap"),
-    (PLACEMENT_DEFAULTS, "/spec/exchanges"),
-];
-
-/// Refuses fields that need a higher level of the federation.
-pub(crate) fn check_level(
-    federation: &Federation,
-    plural: &str,
-    object: &Value,
-) -> Result<(), Cause> {
-    let mut fields = OF_LEVEL.iter();
-    let field = fields.find(|(of, field)| *of == plural && object.pointer(field).is_some());
-    let field = field.map(|(_, field)| (field[1..].replace('/', "."), Feature::MoveSettings));
-    let machine = object.manifests().iter().position(machines::is_machine);
-    let machine = machine.map(|at| (format!("spec.source.manifests[{at}]"), Feature::Machines));
-    let ready_port = object
-        .manifests()
-        .iter()
-        .position(|one| machines::is_machine(one) && !one["spec"][machines::READY_PORT].is_null());
-    let ready_port = ready_port.map(|at| {
-        let field = format!("spec.source.manifests[{at}].spec.{}", machines::READY_PORT);
-        (field, Feature::MachineSettings)
-    });
-    let of_data = match plural {
-        "applications" => transfers::used_field(object),
-        // An older node would not count storage, and so admit too much.
-        QUOTAS => {
-            (object.pointer("/spec/hard/requests.storage")).map(|_| "spec.hard[requests.storage]")
-        }
-        _ => None,
-    };
-    let of_data = of_data.map(|field| (field.to_owned(), Feature::Transfers));
-    let of_defaults = (plural == PLACEMENT_DEFAULTS).then(|| forecast_field(&object["spec"]));
-    let of_defaults = (of_defaults.flatten()).map(|field| (field.to_owned(), Feature::Forecasts));
-    let entries = object["spec"]["expose"].as_array().into_iter().flatten();
-    let of_https = entries.enumerate().find_map(|(at, entry)| {
-        let mut keys = ["https", "redirect"].into_iter();
-        let key = keys.find(|key| entry.get(key).is_some())?;
-        Some((format!("spec.expose[{at}].{key}"), Feature::Https))
-    });
-    let cold =
-        transfers::cold_field(object).map(|field| (field.to_owned(), Feature::ColdTransfers));
-    let mut used = of_data
-        .into_iter()
-        .chain(cold)
-        .chain(exclusive_monitor(object).map(|field| (field, Feature::ExclusiveMonitors)))
-        .chain(field)
-        .chain(machine)
-        .chain(ready_port)
-        .chain(of_defaults)
-        .chain(of_https);
-    match used.find(|(_, feature)| !feature.is_allowed(&federation.catalog)) {
-        Some((field, feature)) => Err(Cause::new(field, feature.needs())),
-        None => Ok(()),
-    }
-}
-
-/// The manifest for which an older owner would find the failover mode invalid.
-pub(super) fn exclusive_monitor(application: &Value) -> Option<String> {
-    let at = application
-        .manifests()
-        .iter()
-        .position(krake_workload::is_monitor)?;
-    (application.app_view().is_exclusive()).then(|| format!("spec.source.manifests[{at}]"))
-}
-
-/// The field of the defaults for which an older node would ignore all of them.
-fn forecast_field(spec: &Value) -> Option<&'static str> {
-    let has = |field: &str| !spec[field].is_null();
-    [
-        (has("minGain"), "spec.minGain"),
-        (has("lookAheadHours"), "spec.lookAheadHours"),
-        (!has("stickiness"), "spec.stickiness"),
-    ]
-    .into_iter()
-    .find_map(|(is_new, field)| is_new.then_some(field))
-}
 
 fn status_of(application: Option<&Value>) -> ApplicationStatus {
     application
@@ -134,27 +44,11 @@ fn check_change(
     object: &Value,
 ) -> Result<(), Cause> {
     super::several::check(federation, app, old, object)?;
-    if object.app_view().keeps_volumes() && !old.is_some_and(|it| it.app_view().keeps_volumes()) {
-        let older = federation.not_reading(formats::VOLUMES);
-        let mut copies = status_of(old).copies.into_iter();
-        if let Some(copy) = copies.find(|copy| older.contains(&copy.site)) {
-            let message = format!(
-                "the krake-node of {} is too old to keep volumes, and would delete them. Keeping them {}",
-                copy.site,
-                Feature::KeptVolumes.needs()
-            );
-            return Err(Cause::new(
-                "metadata.annotations[krake.dev/keep-volumes]",
-                message,
-            ));
-        }
-    }
     // The site refuses such a change too, which covers a machine that is just starting. The user
     // must then be able to take it back.
     let status = status_of(old);
     let has_disks = old.filter(|_| !status.claims.is_empty() && !is_refused(&status));
-    let may_resize = Feature::MachineSettings.is_allowed(&federation.catalog);
-    if let Some(why) = has_disks.and_then(|old| of_machines(old, object, &status, may_resize)) {
+    if let Some(why) = has_disks.and_then(|old| of_machines(old, object, &status)) {
         return Err(Cause::new("spec.source.manifests", why));
     }
     // Only the status knows the claims of custom objects.
@@ -172,12 +66,7 @@ fn check_change(
 }
 
 /// Why machines with data cannot be changed in this way.
-fn of_machines(
-    old: &Value,
-    object: &Value,
-    status: &ApplicationStatus,
-    may_resize: bool,
-) -> Option<String> {
+fn of_machines(old: &Value, object: &Value, status: &ApplicationStatus) -> Option<String> {
     let (before, after) = (old.manifests(), object.manifests());
     // The user must be able to take back a size that the site cannot give. No site shrinks a disk.
     let has_its_size = (status.copies.iter()).any(|copy| copy.state == CopyState::Ready);
@@ -185,10 +74,6 @@ fn of_machines(
     machines::loss(before, after).or_else(|| {
         resized.find_map(|(old, new)| {
             let title = old.title();
-            if !may_resize {
-                let needs = Feature::MachineSettings.needs();
-                return Some(format!("{title} has data, and another size {needs}"));
-            }
             (has_its_size && new.disk < old.disk).then(|| {
                 let size = old.disk.div_ceil(1 << 20);
                 format!("{title} has data, and its disk cannot shrink: give it at least {size}Mi")

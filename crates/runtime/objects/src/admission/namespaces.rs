@@ -4,7 +4,6 @@ use krake_kube_api::{ApiError, Cause};
 use krake_model::Viewed as _;
 use krake_model::ids::is_dns_label;
 use krake_node_catalog::catalog::Catalog;
-use krake_node_catalog::level::Feature;
 use krake_node_catalog::sealed;
 use serde_json::{Value, json};
 
@@ -56,5 +55,5 @@ pub(super) fn admit_delete(name: &str, app: Option<&str>) -> Result<(), ApiError
 
 /// Whether the quotas of a namespace go with it. That of a sealed one may be there to shut it out.
 pub(crate) fn takes_quotas(catalog: &Catalog, namespace: &str) -> bool {
-    Feature::QuotaKeys.is_allowed(catalog) && sealed::recorded(catalog, namespace).is_none()
+    sealed::recorded(catalog, namespace).is_none()
 }

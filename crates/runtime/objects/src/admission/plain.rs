@@ -11,7 +11,7 @@ use krake_model::plain::{APP, app_of};
 use krake_model::{AppKey, ApplicationSpec, Viewed as _};
 use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::kinds::resource;
-use krake_node_catalog::level::Feature;
+use krake_node_catalog::level;
 use krake_node_catalog::records;
 use krake_node_federation::federation::Federation;
 use krake_plain::batch::choice;
@@ -24,7 +24,7 @@ use krake_workload::{shipped, title};
 use serde_json::{Value, json};
 
 use super::{Checks, Class, Write};
-use crate::admission::{contents, full_names, jobs, moves, traffic};
+use crate::admission::{contents, full_names, jobs};
 use crate::store::account;
 use crate::store::derived::origin;
 use crate::stored;
@@ -188,17 +188,10 @@ impl Checks {
             return;
         }
         let is_sealed = seals.holders(catalog, write.namespace()).is_some();
-        let feature = if write.is_job() && !is_sealed {
-            Feature::Batches
-        } else if JobKind::of(write.object)
-            .is_some_and(|kind| write.object["apiVersion"] != kind.api_version())
-        {
-            Feature::Unreleased
-        } else {
-            Feature::Work
-        };
-
-        if feature.is_allowed(catalog) && !is_lasting_pod(write.object) {
+        let is_known = level::is_newest(catalog)
+            || JobKind::of(write.object)
+                .is_none_or(|kind| write.object["apiVersion"] == kind.api_version());
+        if is_known && !is_lasting_pod(write.object) {
             let sealed = is_sealed.then(|| Placed::Stays(Tie::Sealed, String::new()));
             sealed
                 .unwrap_or_else(|| choice::first(write.object))
@@ -216,11 +209,7 @@ impl Checks {
         let settings = stored::settings(catalog, write.namespace());
         let [before, after] = &as_applications(&settings, write);
         let mut faults = contents::new_faults(before, after);
-        faults.extend(traffic::early_offer(federation, before, after));
-        faults.extend(jobs::new_fault(catalog, before, after));
-        let monitor = moves::exclusive_monitor(after)
-            .filter(|_| !Feature::ExclusiveMonitors.is_allowed(catalog));
-        faults.extend(monitor.map(|field| Cause::new(field, Feature::ExclusiveMonitors.needs())));
+        faults.extend(jobs::new_fault(before, after));
         let mut causes = conflicts(
             federation,
             &self.defaults,

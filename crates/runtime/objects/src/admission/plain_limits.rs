@@ -11,7 +11,6 @@ use krake_model::Viewed as _;
 use krake_model::plain::app_of;
 use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::kinds::resource;
-use krake_node_catalog::level::Feature;
 use krake_node_catalog::{records, shares};
 use krake_plain::batch::width;
 use krake_plain::batch::{JOBS_BYTES_MAX, JOBS_MAX, Placed};
@@ -72,7 +71,7 @@ fn job_refusal(
         .filter(|_| is_changed)?;
     let services = catalog.read_all(&records::objects("services", namespace));
     let services = Vec::from_iter(services.into_iter().map(|(_, service, _)| service));
-    match Feature::Work.is_allowed(catalog) && takes_turns(write.object, &services) {
+    match takes_turns(write.object, &services) {
         true => quotas.refusal_of_job(namespace, &narrowed(write.object, 1)),
         false => Some(refusal),
     }

@@ -10,12 +10,9 @@ use krake_login::{certificates, oidc};
 use krake_model::GroupId;
 use krake_model::ids::is_dns_label;
 use krake_model::keys::{CHANGED_BY, CREATED_BY};
-use krake_node_catalog::kinds::access::{
-    CLUSTER_ROLES, ISSUERS, QUOTAS, ROLE_BINDINGS, ROLES, USERS,
-};
+use krake_node_catalog::kinds::access::{CLUSTER_ROLES, ISSUERS, QUOTAS, ROLES, USERS};
 use krake_node_catalog::kinds::plain::OF_ROLES;
-use krake_node_catalog::level::Feature;
-use krake_node_catalog::{formats, shares};
+use krake_node_catalog::shares;
 use krake_plain::rights::{ACCOUNT, is_for_accounts};
 use krake_workload::{list, secrets};
 use serde::de::DeserializeOwned;
@@ -81,51 +78,6 @@ fn check_user(name: &str, object: &Value) -> Result<(), Cause> {
         Err(Cause::new("spec.tokens", text))
     } else {
         Ok(())
-    }
-}
-
-/// Whether a change of a user, a role or a binding gives no right that was not there.
-fn takes_away(plural: &str, old: Option<&Value>, object: &Value) -> bool {
-    /// Whether each entry of each list in `new` is within one of `old`.
-    fn is_within(new: &Value, old: &Value) -> bool {
-        match (new, old) {
-            (Value::Null, Value::Array(_)) => true,
-            (Value::Array(new), old) => new.iter().all(|new| {
-                old.as_array()
-                    .is_some_and(|old| old.iter().any(|old| is_within(new, old)))
-            }),
-            (Value::Object(fields), Value::Object(_)) => {
-                // A rule without names is for all objects.
-                let is_for_all = |rule: &Value| list(rule, "resourceNames").is_empty();
-                (!is_for_all(new) || is_for_all(old))
-                    && fields.iter().all(|(key, new)| match key.as_str() {
-                        "resourceNames" if is_for_all(old) => true,
-                        "verbs" | "apiGroups" | "resources"
-                            if list(old, key).contains(&"*".into()) =>
-                        {
-                            true
-                        }
-                        "expiresAt" => new.as_str() <= old[key].as_str(),
-                        _ => is_within(new, &old[key]),
-                    })
-            }
-            (new, old) => new == old,
-        }
-    }
-    let old = old.unwrap_or(&Value::Null);
-    let has_fewer = |pointer: &str| {
-        let [new, old] = [object, old].map(|one| one.pointer(pointer).unwrap_or(&Value::Null));
-        is_within(new, old)
-    };
-    let is_disabled = |user: &Value| user["spec"]["disabled"] == true;
-    match plural {
-        USERS => {
-            (is_disabled(object) || (!old.is_null() && !is_disabled(old)))
-                && has_fewer("/spec/tokens")
-                && has_fewer("/spec/groups")
-        }
-        ISSUERS | QUOTAS => false,
-        _ => !old.is_null() && has_fewer("/rules") && has_fewer("/subjects"),
     }
 }
 
@@ -347,46 +299,6 @@ impl Checks {
             },
         };
         Err(ApiError::forbidden(why))
-    }
-
-    pub(super) async fn access_level(&self, write: &Write<'_>) -> Result<(), ApiError> {
-        if !self.federation.all_read(formats::ACCESS) {
-            self.catch_up(&[GroupId::META]).await?;
-        }
-        if !takes_away(&write.kind.plural, write.old, write.object)
-            && let old @ [_, ..] = &self.federation.not_reading(formats::ACCESS)[..]
-        {
-            return Err(ApiError::forbidden(format!(
-                "users, permissions and quotas hold only when every node knows them, and these nodes are too old or have not started yet: {}",
-                old.join(", ")
-            )));
-        }
-        if write.kind.plural == QUOTAS {
-            self.quota_level(write).await?;
-        }
-        let feature = Feature::ServiceAccounts;
-        let is_early = write.kind.plural == ROLE_BINDINGS
-            && is_for_accounts(write.object)
-            && !feature.is_allowed(self.catalog());
-        write.refuse(
-            is_early
-                .then(|| Cause::new("subjects", format!("a ServiceAccount {}", feature.needs()))),
-        )
-    }
-
-    /// Refuses the keys of a quota that an older node would ignore.
-    async fn quota_level(&self, write: &Write<'_>) -> Result<(), ApiError> {
-        let (feature, mut limits) = (Feature::QuotaKeys, quota::limits(write.object));
-        limits.retain(|limit| quota::is_recent(&limit.resource));
-        if !limits.is_empty() && !feature.is_allowed(self.catalog()) {
-            // The level may have risen a moment ago.
-            self.catch_up(&[GroupId::META]).await?;
-        }
-        let early = limits
-            .iter()
-            .filter(|_| !feature.is_allowed(self.catalog()));
-        let fields = early.map(|one| format!("spec.hard[{}]", one.key.escape_debug()));
-        write.refuse(fields.map(|field| Cause::new(field, feature.needs())))
     }
 
     pub(super) async fn access_contents(&self, write: &Write<'_>) -> Result<(), ApiError> {

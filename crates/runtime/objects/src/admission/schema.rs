@@ -3,15 +3,13 @@
 use std::sync::Arc;
 
 use krake_kube_api::{ApiError, Cause};
-use krake_model::application::FailoverMode;
 use krake_model::ids::is_dns_label;
 use krake_model::keys::{CHANGED_BY, CREATED_BY, FINALIZER, MEMBER_FINALIZER};
 use krake_model::several::SITES_MAX;
 use krake_model::{ApplicationSpec, Viewed as _};
-use krake_node_catalog::formats;
-use krake_node_catalog::kinds::{DECIDED, spec_of};
+use krake_node_catalog::kinds::DECIDED;
 use krake_spec::definitions::Definitions;
-use krake_spec::{Defaults, FieldError, cluster_kinds, validate};
+use krake_spec::{Defaults, validate};
 use krake_workload::list;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
@@ -27,8 +25,6 @@ pub struct Rules<'a> {
     pub definitions: Arc<Definitions>,
     /// This node's defaults.
     pub defaults: &'a Defaults,
-    /// Whether all members read a format. An older node cannot read a spec with a newer field.
-    pub all_read: &'a dyn Fn(&str) -> bool,
 }
 
 impl Rules<'_> {
@@ -87,7 +83,7 @@ impl Rules<'_> {
                 Some(cause) => causes.push(cause),
                 None if size.is_some() => {}
                 None => {
-                    causes.extend(self.check_change(old, object, &namespace));
+                    causes.extend(self.check_change(object, &namespace));
                     if is_bounded {
                         causes.extend(contents::new_faults(before, object));
                     }
@@ -100,51 +96,17 @@ impl Rules<'_> {
         keep_finalizer(object, old, FINALIZER, "when no site holds a copy any more")
     }
 
-    /// The errors in a changed spec. What the application uses already stays usable while a member
-    /// does not know it.
-    fn check_change(&self, old: Option<&Value>, object: &Value, namespace: &str) -> Vec<Cause> {
+    /// The errors in a changed spec.
+    fn check_change(&self, object: &Value, namespace: &str) -> Vec<Cause> {
         let spec = match ApplicationSpec::deserialize(&object["spec"]) {
             Ok(spec) => spec,
             Err(error) => return vec![Cause::new("spec", error.to_string())],
         };
-        let mut errors = self.too_early(&spec);
-        if let Some(old) = old.filter(|_| !errors.is_empty()) {
-            let known = self.too_early(&spec_of(old).0);
-            errors.retain(|error| known.iter().all(|old| old.path != error.path));
-        }
         let checked = validate(&spec, namespace, &self.definitions, self.defaults);
-        let errors = errors.into_iter().chain(checked.err().unwrap_or_default());
+        let errors = checked.err().into_iter().flatten();
         errors
             .map(|error| Cause::new(error.path, error.message))
             .collect()
-    }
-
-    /// The fields of a spec that a member does not know.
-    fn too_early(&self, spec: &ApplicationSpec) -> Vec<FieldError> {
-        let placement = spec.placement.as_ref();
-        let has_home = placement.is_some_and(|placement| !placement.home.is_empty());
-        let has_near = placement.is_some_and(|placement| !placement.near.is_empty());
-        let mode = spec.failover.as_ref().and_then(|failover| failover.mode);
-        let is_exclusive = mode == Some(FailoverMode::Exclusive);
-        let newer = [
-            (has_home, formats::HOME, "spec.placement.home"),
-            (is_exclusive, formats::EXCLUSIVE, "spec.failover.mode"),
-            (has_near, formats::METRICS, "spec.placement.near"),
-        ]
-        .into_iter();
-        let unread = newer.filter(|(is_used, format, _)| *is_used && !(self.all_read)(format));
-        let unread = unread.map(|(_, _, field)| {
-            let message = "cannot be used before all sites know this field: the node of at least one is older, or has not started yet (krakectl get nodes shows versions)";
-            FieldError { path: field.to_owned(), message: message.to_owned() }
-        });
-        let mut errors = Vec::from_iter(unread);
-        if !(self.all_read)(formats::METRICS) {
-            errors.extend(metrics::newer(spec));
-        }
-        if !(self.all_read)(formats::CLUSTER_KINDS) {
-            errors.extend(cluster_kinds(spec));
-        }
-        errors
     }
 }
 
@@ -251,11 +213,10 @@ fn site(object: &mut Value, old: Option<&Value>) -> Result<(), ApiError> {
 mod tests {
     use super::*;
 
-    fn rules(all_read: bool) -> Rules<'static> {
+    fn rules() -> Rules<'static> {
         Rules {
             definitions: Arc::default(),
             defaults: &krake_fixtures::DEFAULTS,
-            all_read: if all_read { &|_| true } else { &|_| false },
         }
     }
 
@@ -281,7 +242,7 @@ mod tests {
 
     #[test]
     fn the_spec_of_an_application_is_checked_when_it_is_another_one() {
-        let admission = rules(true);
+        let admission = rules();
         let app = |constraint: &str, note: &str| {
             let manifest =
                 json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "settings"}});
@@ -302,43 +263,6 @@ mod tests {
         assert_eq!(admitted(app("location in SE", "old"), Some(&old)), Err(422));
         assert_eq!(admitted(app("location in (SE)", "old"), Some(&old)), Ok(()));
         assert_eq!(admitted(old, None), Err(422));
-    }
-
-    #[test]
-    fn a_field_is_refused_while_an_older_node_could_not_read_it() {
-        let manifest =
-            json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "settings"}});
-        let app = |placement: Value| json!({"spec": {"placement": placement, "source": {"manifests": [manifest]}}});
-        let home = app(json!({"home": ["oslo"]}));
-        let refused = rules(false).check_change(None, &home, "default");
-        let fields: Vec<&str> = refused.iter().map(|cause| &*cause.field).collect();
-        assert_eq!(fields, ["spec.placement.home"]);
-        assert!(rules(true).check_change(None, &home, "default").is_empty());
-        let plain = app(json!({}));
-        assert!(
-            rules(false)
-                .check_change(None, &plain, "default")
-                .is_empty()
-        );
-        let mut exclusive = plain;
-        exclusive["spec"]["failover"] = json!({"mode": "exclusive"});
-        let refused = rules(false).check_change(None, &exclusive, "default");
-        assert_eq!(refused[0].field, "spec.failover.mode");
-        assert!(
-            rules(true)
-                .check_change(None, &exclusive, "default")
-                .is_empty()
-        );
-        assert!(
-            rules(false)
-                .check_change(Some(&exclusive), &exclusive, "default")
-                .is_empty()
-        );
-        assert!(
-            !rules(false)
-                .check_change(Some(&home), &exclusive, "default")
-                .is_empty()
-        );
     }
 
     #[test]

@@ -7,12 +7,10 @@ use krake_consensus::Expect;
 use krake_kube_api::{ApiError, Cause};
 use krake_model::application::CopyState;
 use krake_model::decision::Target;
-use krake_model::keys::OFFER_TO;
 use krake_model::plain::app_of;
 use krake_model::{AppKey, AppUid, ApplicationSpec, GroupId, Viewed as _};
 use krake_node_catalog::catalog::put;
 use krake_node_catalog::kinds::spec_of;
-use krake_node_catalog::level::Feature;
 use krake_node_catalog::{records, shares};
 use krake_node_federation::federation::Federation;
 use krake_owner::world::World as _;
@@ -120,25 +118,6 @@ pub(crate) async fn claim(
         }
     }
     Ok(())
-}
-
-/// Refuses a new offer to other namespaces while a node may be too old for it. Such a node would
-/// move a caller to a site where its calls fail.
-pub(crate) fn early_offer(federation: &Federation, old: &Value, new: &Value) -> Option<Cause> {
-    let feature = Feature::OffersToNamespaces;
-    if feature.is_allowed(&federation.catalog) {
-        return None;
-    }
-    let offering = |application| {
-        let content = Content::of(application);
-        let all = content.objects(|_| true);
-        let all = all.filter(|one| offers::namespaces(&one.object).is_ok_and(|to| !to.is_empty()));
-        BTreeMap::from_iter(all.map(|one| (title(&one.object), one.field)))
-    };
-    let (known, mut all) = (offering(old), offering(new).into_iter());
-    let (_, field) = all.find(|(title, _)| !known.contains_key(title))?;
-    let why = format!("the annotation {OFFER_TO} {}", feature.needs());
-    Some(Cause::new(field, why))
 }
 
 /// Warnings about the calls of a plain object to other namespaces, and about the names of its pods.

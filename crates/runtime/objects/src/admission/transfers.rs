@@ -9,7 +9,7 @@ use krake_workload::data::{Claims, copying, follows};
 use krake_workload::list;
 use serde_json::Value;
 
-/// The first field of an Application that needs [`krake_node_catalog::level::Feature::Transfers`].
+/// The first field of an Application that asks for copies of its volumes.
 pub(super) fn used_field(object: &Value) -> Option<&'static str> {
     let spec = &object["spec"];
     let word = &spec["placement"]["pin"]["volumes"];
@@ -31,16 +31,6 @@ pub(super) fn used_field(object: &Value) -> Option<&'static str> {
     fields
         .into_iter()
         .find_map(|(field, is_used)| is_used.then_some(field))
-}
-
-/// The same for [`krake_node_catalog::level::Feature::ColdTransfers`].
-pub(super) fn cold_field(object: &Value) -> Option<&'static str> {
-    let spec = &object["spec"];
-    let is_once = || copying::mounted_once(object.manifests()).is_some();
-    match spec["migration"].get("copyAfterStop") {
-        Some(_) => Some("spec.migration.copyAfterStop"),
-        None => (spec.get("standby").is_some() && is_once()).then_some("spec.standby"),
-    }
 }
 
 /// Why the volumes of an Application cannot be copied to any site.

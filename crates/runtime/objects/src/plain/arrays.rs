@@ -10,7 +10,6 @@ use krake_model::plain::{app_of, app_of_job};
 use krake_model::{AppUid, ApplicationSpec, Timestamp, Viewed as _};
 use krake_node_catalog::catalog::{Catalog, put};
 use krake_node_catalog::clock::now;
-use krake_node_catalog::level::Feature;
 use krake_node_catalog::records::{self, RecordError};
 use krake_node_federation::federation::Federation;
 use krake_owner::StoredApp;
@@ -113,9 +112,7 @@ impl Arrays<'_> {
 
     fn why_whole_at(&self, job: &Value, allowed: &[SiteState]) -> Option<&'static str> {
         let catalog = &self.federation.catalog;
-        if !Feature::Work.is_allowed(catalog) {
-            return Some("the federation is below level 5");
-        } else if allowed.is_empty() {
+        if allowed.is_empty() {
             return Some("no site is allowed for it");
         }
         let services = catalog.read_all(&records::objects("services", self.namespace));

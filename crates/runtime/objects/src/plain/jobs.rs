@@ -10,7 +10,6 @@ use krake_model::keys::{PLACED, SITE, SITES};
 use krake_model::plain::app_of;
 use krake_model::{GroupId, Timestamp, Viewed as _};
 use krake_node_catalog::catalog::Catalog;
-use krake_node_catalog::level::Feature;
 use krake_node_catalog::records;
 use krake_node_federation::federation::Federation;
 use krake_owner::world::World as _;
@@ -127,7 +126,7 @@ pub fn is_kept_here(federation: &Federation, (namespace, name): (&str, &str), ui
     let group = catalog.group_of(&app_of(namespace));
     let is_it = |entry: Entry| {
         memmem::find(&entry.value, uid.as_bytes()).is_some()
-            // Older nodes would never remove one of another kind.
+            // One of another kind without that note is not removed by the federation.
             && (JobKind::split(name).0 == JobKind::Job || note(&entry, PLACED).is_some())
             && (site(&entry).is_none() || sites(&entry).any(|site| site == &*federation.site))
     };
@@ -141,8 +140,7 @@ pub fn is_kept_here(federation: &Federation, (namespace, name): (&str, &str), ui
         })
     };
     // A replica that has never heard of its leader may lack the Job (I11).
-    catalog.staleness(group).age.is_none()
-        || Feature::Batches.is_allowed(catalog) && (found.is_some_and(is_it) || is_of_array())
+    catalog.staleness(group).age.is_none() || found.is_some_and(is_it) || is_of_array()
 }
 
 /// The sites at which all Services resolve that pods of a namespace may call, and the number of all

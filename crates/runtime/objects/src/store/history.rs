@@ -7,7 +7,7 @@ use krake_model::{AppKey, Revision, Viewed as _};
 use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::clock::now;
 use krake_node_catalog::kinds::spec_of;
-use krake_node_catalog::{level, records};
+use krake_node_catalog::records;
 use krake_workload::history::{History, Origin};
 use krake_workload::list;
 use serde_json::Value;
@@ -58,10 +58,7 @@ impl CatalogStore {
         object: &Value,
         replaces: Revision,
     ) -> Result<Option<History>, ApiError> {
-        // An older node would change the manifests without the history, which refers to them.
-        if object["metadata"]["generation"] == 1
-            || !level::Feature::History.is_allowed(&self.catalog)
-        {
+        if object["metadata"]["generation"] == 1 {
             return Ok(None);
         }
         let (catalog, group, key) = (

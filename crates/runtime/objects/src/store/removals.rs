@@ -3,7 +3,6 @@
 use krake_consensus::{Expect, Operation};
 use krake_model::{GroupId, Viewed as _};
 use krake_node_catalog::catalog::{self, Catalog, put};
-use krake_node_catalog::level::Feature;
 use krake_node_catalog::records;
 use serde_json::Value;
 
@@ -15,9 +14,7 @@ pub(crate) fn with_records(
     mut command: Vec<Operation>,
 ) -> Vec<Operation> {
     let record = |operation: &Operation| match operation {
-        Operation::Delete { key, expect }
-            if records::is_written(key) && Feature::GarbageCollection.is_allowed(catalog) =>
-        {
+        Operation::Delete { key, expect } if records::is_written(key) => {
             let entry = catalog.get(group, key);
             let entry = entry.filter(|entry| *expect == Expect::Revision(entry.modified))?;
             let object: Value = catalog::parse(key, &entry)?;

@@ -20,7 +20,6 @@ use krake_model::application::Assignment;
 use krake_model::jobs::{JobState, JobStatus};
 use krake_model::{AppKey, AppUid, Resources, Viewed as _};
 use krake_node_catalog::clock::now;
-use krake_node_catalog::level::Feature;
 use krake_node_catalog::records::ReportedState;
 use krake_node_federation::rpc::{Reply, Reserve};
 use krake_placement::trade::Terms;
@@ -228,7 +227,7 @@ impl Capacity {
         let catalog = &self.context.federation.catalog;
         let is_first = || catalog.assignments(&app).is_ok_and(|all| all.is_empty());
         let is_known = terms.is_agreed || backend.reservations.lock().has(&request.uid);
-        !is_known && (terms.is_voluntary || Feature::BusySites.is_allowed(catalog) && is_first())
+        !is_known && (terms.is_voluntary || is_first())
     }
 
     /// Answers as [`Agent::bid`] does, and reserves nothing.

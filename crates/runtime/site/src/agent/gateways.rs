@@ -15,8 +15,8 @@ use bytes::Bytes;
 use krake_consensus::Expect;
 use krake_model::traffic::Mirrors;
 use krake_model::{AppKey, GroupId};
+use krake_node_catalog::clock;
 use krake_node_catalog::records::{self, GatewayRecord, Key};
-use krake_node_catalog::{clock, level};
 use krake_seal::signed::Purpose;
 use krake_traffic::arrivals::Arrivals;
 use krake_traffic::routes::Poll;
@@ -145,9 +145,6 @@ impl Gateways {
         mut poll: Poll,
         is_local: bool,
     ) -> Result<Option<Bytes>, String> {
-        if !level::Feature::Gateways.is_allowed(&self.context.federation.catalog) {
-            return Err(format!("a gateway {}", level::Feature::Gateways.needs()));
-        }
         let (federation, own) = (&self.context.federation, &mut poll.announcement);
         own.signature = (is_local && !own.sealed.is_empty()).then(|| {
             let statement = own.statement(&gateway_name(&federation.site, &backend.name));

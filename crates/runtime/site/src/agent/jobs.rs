@@ -23,7 +23,6 @@ use krake_model::{AppKey, AppUid, GroupId};
 use krake_node_catalog::catalog::{as_read, put};
 use krake_node_catalog::clock::now;
 use krake_node_catalog::level;
-use krake_node_catalog::level::Feature;
 use krake_node_catalog::records::{self, CopyReport};
 use krake_node_objects::plain::jobs::{PLURAL, plain_job, submitted};
 use krake_node_objects::quota::Quotas;
@@ -119,11 +118,9 @@ impl Jobs {
 
     /// The orders for the Jobs of a copy.
     pub(super) fn orders(&self, run: &Run) -> BTreeMap<String, JobOrder> {
-        let has_hours = Feature::WaitingJobs.is_allowed(&self.context.federation.catalog);
         let may_limit = self.power.may_limit();
         self.capacity.with_turns(&run.assignment, |turns| {
             Limits {
-                has_hours,
                 may_limit,
                 turns: turns.as_deref(),
             }
@@ -374,12 +371,10 @@ impl Jobs {
         PAUSE_MIN
     }
 
-    /// Since when the level lets the site queue runs that overlap. Earlier runs keep their pods.
+    /// When the level last rose. Runs that have overlapped since before an upgrade keep their pods.
     fn queues_runs_since(&self) -> Option<Timestamp> {
-        let (level, entry) = self.context.federation.catalog.read(&level::key())?;
-        Feature::Work
-            .is_allowed_at(level)
-            .then(|| entry.modified.timestamp())
+        let (_, entry) = self.context.federation.catalog.read(&level::key())?;
+        Some(entry.modified.timestamp())
     }
 
     fn quotas(&self) -> &Quotas {

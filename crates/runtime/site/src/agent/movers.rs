@@ -13,7 +13,6 @@ use krake_model::transfer::{Problem, Stage, Transfer, TransferReport};
 use krake_model::volume::{Keeping, KeptReason, Retention};
 use krake_model::{AppKey, AppUid, NodeId};
 use krake_node_catalog::clock::now;
-use krake_node_catalog::level::Feature;
 use krake_node_catalog::records::{CopyReport, ReportedState};
 use krake_traffic::doors;
 use parking_lot::Mutex;
@@ -258,9 +257,7 @@ impl Movers {
             workload,
             secret: secret.ok_or_else(|| refused(format!("the key of {other} is invalid")))?,
             doors: doors_of(backend, duty).unwrap_or_default(),
-            captured_at: duty
-                .captured_at
-                .filter(|_| Feature::HeldCaptures.is_allowed(&self.context.federation.catalog)),
+            captured_at: duty.captured_at,
         };
         let report = driver.transfer(&order).await?;
         if let Some(holding) = &holding {
@@ -333,9 +330,6 @@ impl Movers {
         rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             rounds.tick().await;
-            if !Feature::Transfers.is_allowed(&self.context.federation.catalog) {
-                continue;
-            }
             let Some(driver) = backend.driver.transfers() else {
                 *state.ability.lock() = Some(Err(backend.driver.lacks("transfers").message));
                 continue;

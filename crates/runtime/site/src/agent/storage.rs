@@ -14,8 +14,7 @@ use krake_model::volume::{Keeping, KeptVolume, Retention};
 use krake_model::{AppKey, GroupId, Viewed as _, plain};
 use krake_node_catalog::clock::now;
 use krake_node_catalog::controller::{ALL, Queue, Reconciler, Requeue};
-use krake_node_catalog::level::Feature;
-use krake_node_catalog::{formats, records, volumes};
+use krake_node_catalog::{records, volumes};
 use krake_node_federation::rpc::client::ask_within;
 use krake_node_federation::rpc::{Reply, Request};
 use krake_node_objects::namespaces::one_in;
@@ -230,8 +229,6 @@ impl Storage {
             (reuse, grant) = (allowed.0, Some(allowed.1));
         }
         let reuse = match reuse {
-            // An owner of version 0.4 does not say where the newest data is.
-            Reuse::Inherited if !federation.not_reading(formats::VOLUMES).is_empty() => Reuse::Last,
             // The site remembers the machines, so the driver knows whether they are missing.
             Reuse::Undecided if assignment.cluster.is_some() => Reuse::Inherited,
             Reuse::Required if is_new && has_claims(backend, assignment, &wanted).await? => {
@@ -403,9 +400,6 @@ impl Storage {
     /// The bound claims that belong to no application, in the namespaces that have one.
     async fn unowned(&self, backend: &SiteBackend) -> Result<Vec<KeptVolume>, BackendError> {
         let catalog = &self.context.federation.catalog;
-        if !Feature::UnownedClaims.is_allowed(catalog) {
-            return Ok(Vec::new());
-        }
         let mut all = backend.driver.unowned_claims().await?;
         all.retain(|one| one_in(catalog, "applications", &one.keeping.app.namespace).is_some());
         if all.is_empty() {
@@ -472,15 +466,9 @@ impl Storage {
             return Vec::new();
         }
         let federation = &self.context.federation;
-        let (world, old) = (
-            federation.moment(),
-            federation.not_reading(formats::VOLUMES),
-        );
-        let mut members = federation.catalog.members();
-        members.retain(|member| {
-            !old.contains(&member.site.name)
-                && world.liveness(&member.node, federation.lost_after) != Liveness::Lost
-        });
+        let (world, mut members) = (federation.moment(), federation.catalog.members());
+        members
+            .retain(|member| world.liveness(&member.node, federation.lost_after) != Liveness::Lost);
         let asked = members.into_iter().map(async |member| {
             let request = Request::FindClaims(app.clone(), names.clone());
             let backends = if member.node == federation.own {

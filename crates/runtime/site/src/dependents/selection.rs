@@ -85,7 +85,7 @@ impl Selection {
         self.name.as_ref().is_none_or(|own| own.starts_with(name)) && self.labels.values().all(has)
     }
 
-    /// The query for a site. An older one ignores all but the namespace.
+    /// The query for a site.
     pub(super) fn query(&self) -> String {
         let labels = Vec::from_iter(
             self.labels

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use axum::body::Body;
-use http::{Request, Response, StatusCode};
+use http::{Request, Response};
 use hyper_util::rt::TokioIo;
 use krake_access::identity::Principal;
 use krake_driver::{DependentKind, is_shown_as_claim};
@@ -187,9 +187,6 @@ impl Sites {
         }
         let work = async {
             let answer = self.ask(node, user, Request::get(path)).await?;
-            if answer.status() == StatusCode::NOT_FOUND {
-                return Err("its krake-node is older than 0.6.0".to_owned());
-            }
             let bytes = axum::body::to_bytes(answer.into_body(), READ_BYTES_MAX).await;
             let bytes = bytes.map_err(|error| error.to_string())?;
             serde_json::from_slice(&bytes).map_err(|error| error.to_string())

@@ -21,7 +21,7 @@ use super::{Site, require_controller, right_to};
 /// The dependents of one kind at a site.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Listed {
-    /// Each object with its backend and its application. Nodes of 0.5 list only pods.
+    /// Each object with its backend and its application.
     #[serde(rename = "pods")]
     pub objects: Vec<(String, AppKey, Value)>,
     /// The backends that did not answer, with the reason.

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use krake_consensus::Expect;
 use krake_model::GroupId;
 use krake_node_catalog::catalog::put;
-use krake_node_catalog::{formats, records};
+use krake_node_catalog::records;
 use krake_node_federation::datadir::DataDir;
 use krake_node_federation::federation::Federation;
 use parking_lot::Mutex;
@@ -99,12 +99,9 @@ impl Outbox {
     pub(super) async fn deliver(&self, federation: &Federation) {
         loop {
             self.due.notified().await;
-            // Older nodes never remove these records from the groups that they lead.
-            if federation.all_read(formats::SAVINGS) {
-                let groups = federation.catalog.shard_groups().into_iter();
-                let all = groups.map(|group| self.deliver_to(federation, group));
-                futures::future::join_all(all).await;
-            }
+            let groups = federation.catalog.shard_groups().into_iter();
+            let all = groups.map(|group| self.deliver_to(federation, group));
+            futures::future::join_all(all).await;
         }
     }
 

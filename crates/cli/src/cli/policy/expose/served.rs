@@ -29,7 +29,7 @@ type Meant<'a> = (Named<'a>, Option<u16>);
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Outlook {
     Served,
-    /// Nothing speaks against it, but no site has tried its pods. Older nodes and gateways never do.
+    /// Nothing speaks against it, but no site has tried its pods.
     Unchecked,
     /// The reason, and the next step.
     Fails(String, Option<String>),
@@ -133,7 +133,7 @@ pub(super) async fn wait(
             match now {
                 Outlook::Served if since.elapsed() >= SETTLING_TIME => return Ok(app),
                 Outlook::Unchecked if since.elapsed() >= ADDRESS_TIME => {
-                    session.ui.note("warning: no gateway has tried its pods, because a node or a gateway is too old");
+                    session.ui.note("warning: no gateway has tried its pods");
                     return Ok(app);
                 }
                 Outlook::Fails(why, _) if !is_told && since.elapsed() >= QUIET_TIME => {

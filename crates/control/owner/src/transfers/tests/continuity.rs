@@ -182,7 +182,7 @@ fn a_revision_whose_first_hook_has_failed_has_not_run() {
     let mut play = database(json!({}));
     play.revise("second");
     play.runs_at(1);
-    // An owner of version 0.6 notes no revision.
+    // A stored assignment may name no revision.
     play.app.assign.as_mut().unwrap().0.carry_over.lineage = None;
     play.revise("third");
     play.lacks(

@@ -234,22 +234,17 @@ fn the_old_volumes_start_by_themselves_only_within_the_loss() {
 
 #[test]
 fn advice_names_each_copy_with_its_age_before_empty_volumes() {
-    for (may_use_kept, flags) in [
-        (true, "--use-standby"),
-        (false, "--to site1 --use-kept-volumes"),
-    ] {
-        let mut play = database(json!({"standby": {}}));
-        play.app.may_use_kept = may_use_kept;
-        play.lose_after_move(0);
-        let said = play.says("Ready");
-        let places = [flags, "(2m old)", "--abandon-data"].map(|words| said.find(words).unwrap());
-        assert!(places.is_sorted(), "{said}");
-        play.ask("site1", "kept");
-        assert!(
-            play.says("StartedFromKeptVolumes")
-                .contains("only in the volumes at site3")
-        );
-    }
+    let flags = "--use-standby";
+    let mut play = database(json!({"standby": {}}));
+    play.lose_after_move(0);
+    let said = play.says("Ready");
+    let places = [flags, "(2m old)", "--abandon-data"].map(|words| said.find(words).unwrap());
+    assert!(places.is_sorted(), "{said}");
+    play.ask("site1", "kept");
+    assert!(
+        play.says("StartedFromKeptVolumes")
+            .contains("only in the volumes at site3")
+    );
 }
 
 #[test]

@@ -13,7 +13,6 @@ use krake_model::assignment::Assigned;
 use krake_model::decision::Target;
 use krake_model::transfer::Motive;
 use krake_model::{AppKey, AppUid, Resources, Viewed as _};
-use krake_node_catalog::level::Feature;
 use krake_placement::queue::Call;
 use krake_workload::jobs::JobSettings;
 use krake_workload::needs::needs_of;
@@ -115,8 +114,6 @@ impl Capacity {
             asked.is_none() && !resident.is_batch && is_stateless && is_held == Some(false)
         };
         Some(match resident.preemptible {
-            // Owners of a lower level know neither call.
-            _ if !Feature::Batches.is_allowed(&federation.catalog) => Way::Stays,
             Some((priority, since)) => Way::Stops(priority, since),
             None if may_move() => Way::Moves,
             None => Way::Stays,
@@ -134,8 +131,7 @@ impl Capacity {
                 manifests.find(|one| one.view().name() == job.name && is_stoppable(one))?;
             Some((id, (job, manifest)))
         });
-        let is_allowed = Feature::Batches.is_allowed(&self.context.federation.catalog);
-        all.filter(|_| is_allowed).collect()
+        all.collect()
     }
 
     /// The calls to owners that bring the site down to its limit, and the Jobs that it stops itself.

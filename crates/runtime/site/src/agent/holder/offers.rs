@@ -57,7 +57,7 @@ impl From<String> for Untaken {
     }
 }
 
-/// A seal for a site. Version 0.6.0 neither sends nor reads the intent.
+/// A seal for a site.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Offer {
     #[serde(flatten)]
@@ -119,8 +119,7 @@ impl Holder {
             Ok(Reply::Sealed(json)) if let Ok(checked) = serde_json::from_slice(&json) => {
                 return checked;
             }
-            // Version 0.6.0 does not know the question, but it has answered.
-            Ok(_) => SiteState::Ready,
+            Ok(_) => SiteState::Unavailable("its node has answered another question".to_owned()),
             Err(why) => SiteState::Unavailable(why),
         };
         Checked {

@@ -203,15 +203,6 @@ async fn a_busy_site_says_later_except_to_a_failover() {
     let ask = |request| site.capacity.bid(request, Terms::default());
     let all = backend.checking.available_permits() as u32;
     let checks = backend.checking.acquire_many(all).await;
-    for (level, reply) in [(3, Reply::Reserved), (4, Reply::Later)] {
-        let write = krake_node_catalog::level::key().put(&level, Expect::Any);
-        federation
-            .catalog
-            .propose(krake_model::GroupId::META, vec![write])
-            .await
-            .unwrap();
-        assert_eq!(ask(request(level.into(), 0)).await, reply, "level {level}");
-    }
     assert_eq!(ask(request(1, 0)).await, Reply::Later);
     let app = ("default".to_owned(), "shop".to_owned());
     assert_eq!(

@@ -13,7 +13,6 @@ use krake_driver::{Observed, Width, Workload};
 use krake_model::application::Assignment;
 use krake_model::plain::APP;
 use krake_model::{AppUid, Resources};
-use krake_node_catalog::level::Feature;
 use krake_placement::queue::{Standing, Ticket};
 use krake_workload::jobs::JobView;
 use krake_workload::jobs::peers::narrowed;
@@ -172,7 +171,7 @@ impl Capacity {
                 .manifests
                 .iter()
                 .any(|one| JobView::in_queue(one).or(JobView::of(one)).is_some());
-        if !has_jobs || !Feature::Batches.is_allowed(&self.context.federation.catalog) {
+        if !has_jobs {
             return self.forget_copy(&key_of(assignment));
         }
         // A namespace fails over whatever the power limit says, but its Jobs obey that.

@@ -1,19 +1,32 @@
-//! A federation of a released version is upgraded node by node, under traffic.
+//! A federation of the last release is upgraded node by node, under traffic.
 //!
-//!     KRAKE_RELEASED=PATH/krake-node cargo test --test system-data upgrade -- --ignored
+//! The suite builds that release once, unless `KRAKE_RELEASED` names its `krake-node`.
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
+
+#[allow(dead_code, reason = "the suite `data` uses the rest")]
+#[path = "data/common.rs"]
+mod common;
+#[allow(dead_code, reason = "the suite `data` uses the rest")]
+#[path = "data/release.rs"]
+mod release;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use krake_testnet::containers::IMAGE;
+use krake_testnet::packages::{once, output_of};
+use krake_testnet::progress::Progress;
 use krake_tests::apps::{app, ctl, ctl_with, node, serving_at};
 use krake_tests::postgres::{Load, Postgres, images};
 use krake_tests::{Testnet, curl, program, run_within, succeeded, wait_for, while_asking};
 use serde_json::{Value, json};
 
+use crate::common::*;
 use crate::release::Release;
-use crate::{FIRST, MACHINE, SOON};
 
+/// The commit of the last release.
+const RELEASE: &str = "a1ceca25708967e24465ecf762933e3879008db2";
 /// Each site has capacity for one of them.
 const JOBS: usize = 5;
 const UNTIL_TOLD: &str = "until [ -e /tmp/go ]; do sleep 1; done";
@@ -89,7 +102,7 @@ fn running(net: &Testnet) -> BTreeSet<String> {
 fn ask_all_gateways(net: &Testnet) -> Result<(), String> {
     net.sites().iter().try_for_each(|site| {
         let url = format!("http://{}/", site.gateway.unwrap().http);
-        let mut curl = std::process::Command::new(curl());
+        let mut curl = Command::new(curl());
         let answer = run_within(
             curl.args(["-sS", "-H", "Host: web.default.localhost", &url]),
             SOON,
@@ -105,18 +118,43 @@ fn install(from: &Path, directory: &Path, name: &str) {
     std::fs::rename(directory.join("next"), directory.join(name)).unwrap();
 }
 
+/// The `krake-node` of the last release.
+fn released() -> PathBuf {
+    if let Some(given) = std::env::var_os("KRAKE_RELEASED") {
+        return given.into();
+    }
+    let build = |directory: &Path| {
+        let source = directory.join("source");
+        let repository = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+        let clone = ["clone", "--shared", "--no-checkout", repository];
+        output_of(Command::new("git").args(clone).arg(&source))?;
+        output_of((Command::new("git").args(["checkout", RELEASE])).current_dir(&source))?;
+        let mut cargo = krake_testnet::programs::cargo();
+        cargo.args([
+            "build",
+            "--locked",
+            "--bin=krake-node",
+            "--target-dir=target",
+        ]);
+        output_of(cargo.current_dir(&source))?;
+        install(
+            &source.join("target/debug/krake-node"),
+            directory,
+            "krake-node",
+        );
+        Ok(std::fs::remove_dir_all(source)?)
+    };
+    let directory = once("krake-release", &[RELEASE], &Progress::default(), build);
+    directory.unwrap().join("krake-node")
+}
+
 #[test]
-#[ignore = "needs a released krake-node in KRAKE_RELEASED"]
 fn no_pod_restarts_no_job_runs_twice_and_no_request_fails() {
-    let (released, programs) = (
-        std::env::var("KRAKE_RELEASED").unwrap(),
-        tempfile::tempdir().unwrap(),
-    );
-    install(Path::new(&released), programs.path(), "krake-node");
+    let programs = tempfile::tempdir().unwrap();
+    install(&released(), programs.path(), "krake-node");
     for name in ["krake-testnet", "krakectl"] {
         install(&program(name), programs.path(), name);
     }
-    let _alone = MACHINE.lock();
     let arguments = [
         "--kube=containers",
         "--sites=3",

@@ -15,6 +15,9 @@ use crate::{REPOSITORY, SOON, dist, stdout};
 
 const PACKAGES: &str = "--include=ca-certificates,libgcc-s1,passwd,procps,systemd";
 const INSTALL: &str = "dpkg --install /mnt/*.deb 2>&1";
+/// The warning and the calls of an upgrade that leaves the old gateway running.
+const GATEWAY_STAYS: &str = "krake-gateway.service still runs its old version: fix the cause, \
+    then run 'krake-node gateway --restart'\ndaemon-reload\ntry-restart krake-node.service\n";
 const AS_KRAKE: &str = "exec setpriv --reuid krake --regid krake --clear-groups";
 /// Lists everything that belongs to the operator, with owners, modes and contents.
 const OPERATORS_FILES: &str = "set -- /etc/krake /var/lib/krake /etc/systemd/system; \
@@ -177,10 +180,8 @@ fn packages_are_installed_upgraded_removed_and_purged() {
     root.run(&format!("{AS_KRAKE} krake-node init"));
 
     let before = root.run(OPERATORS_FILES);
-    assert_eq!(
-        root.calls_of(INSTALL),
-        "daemon-reload\ntry-restart krake-node.service\ntry-restart krake-gateway.service\n"
-    );
+    // No gateway could start without a section in the configuration.
+    assert_eq!(root.calls_of(INSTALL), GATEWAY_STAYS);
     assert_eq!(root.run(OPERATORS_FILES), before);
     assert_eq!(
         root.calls_of("dpkg --remove krake-node"),
@@ -221,8 +222,7 @@ fn an_upgrade_keeps_the_ports_of_the_gateway_open() {
     assert!(said.contains("nothing was restarted"), "{said}");
     // No new gateway could start with this configuration, so the package does not try.
     root.run(r#"echo 'token_file = "/missing"' >>/etc/krake/node.toml"#);
-    let calls = root.calls_of(INSTALL);
-    assert_eq!(calls, "daemon-reload\ntry-restart krake-node.service\n");
+    assert_eq!(root.calls_of(INSTALL), GATEWAY_STAYS);
 }
 
 #[test]

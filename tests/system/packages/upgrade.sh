@@ -21,6 +21,16 @@ dpkg --install /mnt/*.deb | grep 'the new gateway has taken over the ports'
 has_replaced "$first"
 soon is_gone "$first"
 
+# The working gateway stays if its successor cannot read a file that root can read.
+working=$(main)
+cp -p /etc/krake/node.toml /tmp/node.toml
+chown root:root /etc/krake/node.toml && chmod 600 /etc/krake/node.toml
+dpkg --install /mnt/*.deb 2>&1 | grep 'krake-gateway.service still runs its old version'
+[ "$(main)" = "$working" ]
+listens
+cp -p /tmp/node.toml /etc/krake/node.toml
+systemctl restart krake-node
+
 # A request that has begun at the old process gets its answer.
 second=$(main)
 begin_request

@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # The steps of .ci/run and .ci/full. Both source this file in the root of the repository.
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/krake/ci
-export CI=true CARGO_TERM_COLOR=never CARGO_INCREMENTAL=0 CARGO_TARGET_DIR=$cache/target
+export CI=true CARGO_TERM_COLOR=never CARGO_TARGET_DIR=$cache/target
 export RUSTDOCFLAGS="-D warnings"
 summary=() failures=0
 
@@ -137,14 +137,22 @@ self_contained() {
   fi
 }
 
-# system NAME [FILTER]: runs a suite with other binaries, or those of its tests that match.
+# system NAME [FILTER…]: runs a system suite, or those of its tests that match. A filter that matches
+# no test is an error.
 system() {
-  local test=(cargo test --locked --test "system-$1" -- "${@:2}") listed
+  local test=(cargo test --locked --test "system-$1" --) listed filter
   listed=$("${test[@]}" --list)
-  [[ $listed = *': test'* ]] || { echo "no test matches: $*" && exit 1; }
+  for filter in "${@:2}"; do
+    grep -qFe "$filter" <<<"$listed" || { echo "no test of $1 matches $filter" && exit 1; }
+  done
   # Two tests with real clusters keep two cores busy. More, or two suites at once, would hardly end
   # sooner, and their servers would not answer in time.
-  RUST_TEST_THREADS=2 "${test[@]}"
+  RUST_TEST_THREADS=${threads:-2} "${test[@]}" "${@:2}"
+}
+
+# federations [FILTER…]: with more than three at once, they would miss the times that tests expect.
+federations() {
+  threads=3 self_contained system federations "$@"
 }
 
 # The README's tests run each simulation with few seeds.
@@ -161,10 +169,7 @@ suite() {
     workspace) step workspace self_contained cargo test --workspace --locked --no-fail-fast ;;
     seeds) step seeds all_seeds ;;
     bench) step bench cargo test --locked -p krake-tests --features bench --bin krake-bench ;;
-    federations)
-      # With more at once, federations would miss the times that their tests expect.
-      RUST_TEST_THREADS=3 step federations self_contained cargo test --locked --test "system-$1"
-      ;;
+    federations) step federations federations ;;
     *) step "$*" system "$@" ;;
   esac
 }

@@ -110,8 +110,8 @@ pub(crate) fn awaited(
         && !app.needs.has_data
         && !world.has_left(&target.node)
         && has_services(app, &work);
-    let left = |one: &Running| {
-        let has_run = one
+    let left = |running: &Running| {
+        let has_run = running
             .age
             .map_or(PATIENCE_MAX, |age| age.saturating_sub(silence));
         has_run.min(PATIENCE_MAX).saturating_sub(silence)

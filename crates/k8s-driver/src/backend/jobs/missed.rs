@@ -1,7 +1,10 @@
 //! Starts the runs that a CronJob has missed while Krake kept it suspended.
 //!
-//! Kubernetes' controller only makes up for the latest one. So the site starts the others as that
-//! controller would, before it resumes the CronJob. Runs that must not overlap start one by one.
+//! Kubernetes' controller only makes up for the latest one. So if there are several, the site
+//! starts them as that controller would, before it resumes the CronJob. That includes the latest
+//! one: the controller is slow to recover if its record of a start conflicts with the resume.
+//!
+//! Runs that must not overlap start one by one.
 
 use krake_driver::{BackendError, Code};
 use krake_model::{AppUid, Timestamp, Viewed as _};
@@ -21,7 +24,7 @@ use crate::ledger::ObjectRef;
 /// With more missed times, only the latest one runs. Kubernetes calls that many "too many".
 const MISSED_MAX: usize = 100;
 /// The controller sees a resumed CronJob within so many milliseconds.
-const RESUME_MS: i64 = 5000;
+const RESUME_MS: u64 = 5000;
 const MINUTE_MS: u64 = 60_000;
 
 /// A scheduled time that has passed without a run.
@@ -32,25 +35,23 @@ struct Missed {
     period: u64,
 }
 
-/// The missed times that the controller would skip if the CronJob were resumed now.
+/// The missed times that may still start.
 fn missed(cron: &Value, now: Timestamp) -> Vec<Missed> {
     let last = Timestamp::deserialize(&cron["status"]["lastScheduleTime"]).ok();
     let next = |time: &Timestamp| next_run(cron, *time).filter(|next| next > time);
     let first = last.or(cron.view().created()).as_ref().and_then(next);
-    let times = std::iter::successors(first, next);
-    let times = times.take_while(|time| *time <= now.plus_millis(RESUME_MS));
-    let times = Vec::from_iter(times.take(MISSED_MAX + 1));
-    let deadline = cron["spec"]["startingDeadlineSeconds"].as_u64();
-    let is_due = |run: &Missed| {
-        times.len() <= MISSED_MAX
-            && run.due <= now
-            && deadline.is_none_or(|seconds| now.millis_since(run.due) / 1000 < seconds)
-    };
-    let runs = times.array_windows().map(|[due, next]| Missed {
-        due: *due,
-        period: next.millis_since(*due),
+    let times = std::iter::successors(first, next).take_while(|due| *due <= now);
+    let runs = times.map_while(|due| {
+        let period = next(&due)?.millis_since(due);
+        Some(Missed { due, period })
     });
-    runs.filter(is_due).collect()
+    let mut runs = Vec::from_iter(runs.take(MISSED_MAX + 1));
+    let (count, deadline) = (runs.len(), cron["spec"]["startingDeadlineSeconds"].as_u64());
+    runs.retain(|run| {
+        count <= MISSED_MAX
+            && deadline.is_none_or(|seconds| now.millis_since(run.due) / 1000 < seconds)
+    });
+    runs
 }
 
 /// The Job of a missed time.
@@ -80,6 +81,11 @@ struct Plan {
 /// too, and the backlog would never end.
 fn plan(cron: &Value, waits_until: Option<Timestamp>, now: Timestamp) -> Plan {
     let mut starts = missed(cron, now);
+    // A single time is the controller's, unless the next one is so near that it would be skipped.
+    let would_be_skipped = |run: &Missed| now.millis_since(run.due) + RESUME_MS >= run.period;
+    if waits_until.is_none() && !starts.iter().any(would_be_skipped) {
+        starts.clear();
+    }
     let end = (starts.first()).map(|run| now.plus_millis(run.period as i64));
     let (count, waits_until) = if allows_overlap(cron) {
         (MISSED_MAX, None)
@@ -196,14 +202,14 @@ mod tests {
     }
 
     #[test]
-    fn the_latest_time_is_left_to_the_controller_unless_the_next_one_is_near() {
+    fn a_single_time_is_left_to_the_controller_unless_the_next_one_is_near() {
         let mut cron = cron("Allow");
         for (second, expected) in [
             (630, &[][..]),
             (690, &[]),
             (718, &[11]),
-            (810, &[11, 12]),
-            (600 + 101 * 60, &[]),
+            (810, &[11, 12, 13]),
+            (630 + 101 * 60, &[]),
         ] {
             let found = plan(&cron, None, at(second));
             assert_eq!(minutes(&found.starts), expected, "{second}");
@@ -211,7 +217,7 @@ mod tests {
         }
         cron["spec"]["startingDeadlineSeconds"] = 100.into();
         let in_time = missed(&cron, at(810));
-        assert_eq!(minutes(&in_time), [12]);
+        assert_eq!(minutes(&in_time), [12, 13]);
         let job = job_of(&cron, in_time[0]);
         assert!(job.view().name() == "bill-12" && job.view().is_owned_by(&cron));
     }
@@ -231,7 +237,9 @@ mod tests {
             cron["status"] = json!({"lastScheduleTime": at(660)});
             assert_eq!(next(&cron, Some(870), 815), (vec![12], Some(at(875))));
             cron["status"] = json!({"lastScheduleTime": at(720)});
-            assert_eq!(next(&cron, Some(875), 820), (vec![], None));
+            assert_eq!(next(&cron, Some(875), 820), (vec![13], Some(at(880))));
+            cron["status"] = json!({"lastScheduleTime": at(780)});
+            assert_eq!(next(&cron, Some(880), 825), (vec![], None));
         }
     }
 }

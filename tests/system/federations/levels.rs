@@ -96,6 +96,11 @@ fn below_the_floor_a_node_names_the_silent_member_and_serves_only_what_ends_the_
         let is_named = String::from_utf8_lossy(&status.stdout).contains(waits);
         (is_named && !status.status.success()).then_some(())
     });
+    let shown = succeeded(&ctl(net, "get apps"));
+    assert!(
+        shown.contains("unknown") && !shown.contains("healthy"),
+        "{shown}"
+    );
     let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "new"}});
     let create = || ctl_with(net, "apply --name new", &map);
     refused(&create(), &["until the federation has level 5"]);
@@ -143,6 +148,7 @@ fn a_federation_of_0_8_0_keeps_level_5_until_the_upgrade_is_finished() {
     wait_for("the level rises", SOON, || {
         ctl(&net, "upgrade finish").status.success().then_some(())
     });
+    assert!(!succeeded(&ctl(&net, "status --wait")).contains("upgrade finish"));
     for site in net.sites() {
         assert_eq!(stored_level(site), NEWEST.to_string());
     }

@@ -74,6 +74,7 @@ impl<'a> Rules<'a> {
             )
         };
         let (state, what, detail) = match (silent.first(), lost) {
+            _ if self.view.is_paused => unknown("the federation waits for an upgrade"),
             _ if !self.view.is_current(&self.key) => unknown("its shard has no quorum"),
             (None, _) => return false,
             (Some(one), _) if !live.is_empty() => {

@@ -21,6 +21,8 @@ pub struct View {
     /// The backends that do not answer their nodes, each with its site.
     pub(super) silent_backends: BTreeSet<(String, String)>,
     pub(super) without_quorum: BTreeSet<String>,
+    /// Whether the node waits for a higher level, so that no status is updated.
+    pub(super) is_paused: bool,
     shards: u16,
 }
 
@@ -52,6 +54,7 @@ impl View {
                 .without_quorum()
                 .map(|one| one.group.clone())
                 .collect(),
+            is_paused: status.pause.is_some(),
             shards: status.federation.shards,
         }
     }
@@ -60,6 +63,7 @@ impl View {
     pub fn is_like(&self, other: &Self) -> bool {
         (&self.silent, &self.without_quorum) == (&other.silent, &other.without_quorum)
             && self.silent_backends == other.silent_backends
+            && self.is_paused == other.is_paused
     }
 
     /// Whether a group has a quorum.

@@ -250,4 +250,24 @@ mod tests {
         );
         assert_eq!(claims().dropped_by(&claims()), [""; 0]);
     }
+
+    #[test]
+    fn only_a_migration_or_a_prompt_failover_allows_empty_volumes() {
+        use FailoverMode::{Exclusive, Never, Prompt};
+        for (migrates, mode, expected) in [
+            (None, None, false),
+            (Some(false), None, false),
+            (None, Some(Never), false),
+            (None, Some(Exclusive), false),
+            (Some(true), None, true),
+            (None, Some(Prompt), true),
+            (Some(true), Some(Exclusive), true),
+        ] {
+            assert_eq!(
+                allows_empty_volumes(migrates, mode),
+                expected,
+                "{migrates:?} {mode:?}"
+            );
+        }
+    }
 }

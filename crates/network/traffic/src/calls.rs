@@ -152,7 +152,7 @@ impl Directory {
     /// Whether the backend `at` takes the mirrors of a namespace for the pods of others.
     fn hosts(&self, namespace: &str, at: &str) -> bool {
         let gateway = self.gateways.get(at);
-        gateway.is_some_and(|one| one.admits(namespace))
+        gateway.is_some_and(|gateway| gateway.admits(namespace))
     }
 
     /// Whether the backend `own` mirrors a Service of `namespace` for another namespace.

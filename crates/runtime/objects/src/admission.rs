@@ -100,7 +100,7 @@ impl Class {
             PLACEMENT_DEFAULTS => Self::PlacementDefaults,
             volumes::PLURAL => Self::Volume,
             plural if kind_of_plural(plural).is_some() => Self::Plain,
-            plural if descriptor(plural).is_some_and(|one| one.is_for_access) => Self::Access,
+            plural if descriptor(plural).is_some_and(|kind| kind.is_for_access) => Self::Access,
             _ => Self::ReadOnly,
         }
     }

@@ -60,7 +60,7 @@ fn alarm_of(app: &StoredApp, memory: &Memory, transfer: &Transfer, doubt: &Doubt
 pub(super) fn next(app: &StoredApp, memory: &Memory, transfer: &Transfer) -> Option<Alarm> {
     let stored = transfer.alarm.clone().filter(|one| !one.is_emptied());
     let report = memory.transfers.current(app, transfer, &transfer.from);
-    let Some(report) = report.filter(|one| !one.volumes.is_empty()) else {
+    let Some(report) = report.filter(|report| !report.volumes.is_empty()) else {
         return stored;
     };
     let doubt = report.doubt.as_ref()?;

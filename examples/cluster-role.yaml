@@ -120,6 +120,16 @@ rules:
   - apiGroups: [snapshot.storage.k8s.io]
     resources: [volumesnapshotclasses]
     verbs: [list]
+  # To keep operators from starting pods in a suspended namespace.
+  - apiGroups: [""]
+    resources: [resourcequotas]
+    verbs: [create, patch, delete]
+  # An idle namespace is removed only if the node can list all kinds, and finds nothing of yours.
+  - apiGroups: ["", certificates.k8s.io, resource.k8s.io, scheduling.k8s.io, storage.k8s.io]
+    resources:
+      [csistoragecapacities, podcertificaterequests, podgroups, podtemplates, resourceclaims,
+       resourceclaimtemplates, workloads]
+    verbs: [list]
   # To leave out priority classes above the default. Without this permission, the node asks for the
   # value of each class with the dry run of a pod.
   - apiGroups: [scheduling.k8s.io]

@@ -44,6 +44,7 @@ mod simulate;
 pub(crate) mod site_metrics;
 mod stakes;
 mod status;
+mod tenancy;
 #[cfg(test)]
 mod tests;
 mod tls;
@@ -274,6 +275,7 @@ fn guarded_routes(way: Way) -> Routes {
         ("/v1/tokens/{id}", delete(tokens::revoke_token)),
         (LEAVING, delete(cancel_leaving)),
         (stakes::PATH, get(stakes::show)),
+        (tenancy::PATH, get(tenancy::closing)),
         ("/v1/checks", get(checks::show)),
         (krake_traffic::routes::PATH, get(gateways::list)),
         (

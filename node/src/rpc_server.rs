@@ -115,11 +115,9 @@ impl Services {
             }
             Request::Relayed => Reply::Relayed(self.federation.network.relayed()),
             Request::NewestLevel => Reply::NewestLevel(level::NEWEST),
-            Request::CheckBackends => {
-                let mut findings = self.agent.backend_findings().await;
-                let (site, file) = (&self.federation.site, &self.admin_token_file);
-                findings.extend(krake_node_catalog::operators::finding(catalog, site, file));
-                Reply::Findings(findings)
+            Request::CheckBackends => Reply::Findings(self.findings().await),
+            Request::AskClosing | Request::CheckTenancy => {
+                self.agent.tenancies.answer(&request).await
             }
             Request::CheckGateways => Reply::Findings(self.agent.gateways.gateway_findings()),
             Request::TryGateways => Reply::Doubts(
@@ -151,6 +149,17 @@ impl Services {
                 Reply::Noted(noted)
             }
         }
+    }
+
+    async fn findings(&self) -> Vec<(String, String)> {
+        let mut findings = self.agent.backend_findings().await;
+        let Federation { catalog, site, .. } = &self.federation;
+        findings.extend(krake_node_catalog::operators::finding(
+            catalog,
+            site,
+            &self.admin_token_file,
+        ));
+        findings
     }
 
     async fn admit(&self, from: NodeId, bytes: &[u8]) -> Result<Vec<u8>, String> {

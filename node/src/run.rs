@@ -398,6 +398,10 @@ fn start_work(
     sealed::start(&federation.seals, catalog);
     built_in::start(federation);
     composer::start(federation, &parts.store, defaults(config));
+    let of_gateway = config.gateway.as_ref().and_then(|it| it.acme_resolver);
+    if let Some(server) = config.node.resolver.or(of_gateway) {
+        federation.traffic.lookup.server.get_or_init(|| server);
+    }
     traffic::start(federation, &parts.owner);
     savings::start(federation, &parts.agent, defaults(config), config, data);
 }
@@ -454,7 +458,7 @@ async fn compose(
         backends,
         ledger,
         config.capacity_limit()?,
-        &config.limits,
+        config,
         owner_sender.clone(),
     );
     let defaults = defaults(config);

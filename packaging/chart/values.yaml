@@ -4,6 +4,8 @@ site:
   name: ""
   # operator: example.org
   # location: {place: Oslo, country: "NO", grid_zone: NO1}
+  # If all users trust each other: their pods reach other namespaces and the site's network.
+  # open: true
 
 # Set one of these three. They only matter until the site is a member.
 # Create a new federation:
@@ -52,8 +54,7 @@ guard:
   # backend.mover_image.
   enabled: true
 
-# The keys of [[backends]] for this cluster, such as pod_security or namespaces. If strangers run
-# applications here, set pod_rights: strict.
+# The keys of [[backends]] for this cluster, such as pod_rights, reachable_networks or namespaces.
 backend: {}
   # Namespaces get their real names, such as shop instead of krake-shop. Many charts need that.
   # real_names: true

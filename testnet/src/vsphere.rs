@@ -85,6 +85,7 @@ pub fn backend(directory: &Path, port: u16) -> toml::Table {
         folder = "/DC0/vm/krake"
         resource_pool = "/DC0/host/DC0_C0/Resources"
         datastore = "/DC0/datastore/LocalDS_0"
+        subnets = ["127.77.0.0/16", "127.78.0.0/16", "10.78.0.0/24"]
         cpu = 1024
         memory = "2Ti"
         images = { "debian-12" = "/DC0/vm/debian-12" }

@@ -38,6 +38,7 @@ fn resource(plural: &str) -> (&'static str, Scope) {
             ("/apis/apps/v1", Scope::Namespaced)
         }
         "endpointslices" => ("/apis/discovery.k8s.io/v1", Scope::Namespaced),
+        "networkpolicies" => ("/apis/networking.k8s.io/v1", Scope::Namespaced),
         "jobs" | "cronjobs" => ("/apis/batch/v1", Scope::Namespaced),
         "roles" | "rolebindings" => ("/apis/rbac.authorization.k8s.io/v1", Scope::Namespaced),
         "clusterroles" => ("/apis/rbac.authorization.k8s.io/v1", Scope::Cluster),

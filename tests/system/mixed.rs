@@ -285,7 +285,7 @@ async fn setup_checks_its_answers_at_the_vcenter() {
     let setup = |template: &str| {
         let mut command = Command::new(program("krake-node"));
         let line = "setup --config node.toml --found test --name oslo --backend vsphere --yes \
-            --address 127.0.0.1 --set api.listen=[] --set peers.listen=['127.0.0.1:0']";
+            --subnets 127.77.0.0/16 --address 127.0.0.1 --set api.listen=[] --set peers.listen=['127.0.0.1:0']";
         command.current_dir(dir).args(line.split_whitespace());
         for key in "url username password_file ca_file folder resource_pool datastore".split(' ') {
             command.arg(format!("--{}", key.replace('_', "-")));

@@ -10,6 +10,7 @@ mod apply;
 mod callees;
 mod claims;
 mod classes;
+mod confinement;
 mod connection;
 mod copies;
 
@@ -66,7 +67,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use krake_driver::{Backend, BackendError, Capabilities, Code, Inventory, PodTime};
+use krake_driver::{
+    Backend, BackendError, Capabilities, Closing, Code, Enforcement, Inventory, PodTime, Tenancy,
+};
 use krake_model::keys::{FEDERATION_LABEL, LEDGER_LABEL, SITE_LABEL};
 use krake_model::real_names::RealNames;
 use krake_model::{AppUid, Epoch, FederationId, Viewed as _};
@@ -89,6 +92,7 @@ pub(crate) use self::transfers::TransferPolicy;
 use crate::cache::{Cache, Noticed};
 use crate::capacity::{Capacity, Changed, Used};
 use crate::cluster::{Cluster, call, call_unless};
+use crate::egress::Reachable;
 use crate::fit::{self, Growth};
 use crate::kind_name::KindName;
 use crate::kubevirt::{self, Images};
@@ -105,7 +109,7 @@ const GOING_KEPT: Duration = Duration::from_secs(24 * 3600);
 const STATUS_TIME: Duration = Duration::from_secs(10);
 
 /// What pods may do on a site's machines: a level of Kubernetes' Pod Security Standards.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum PodSecurity {
     /// No limits: an application can become root on the machines.
@@ -118,6 +122,10 @@ pub enum PodSecurity {
 }
 
 impl PodSecurity {
+    fn read(name: &str) -> Option<Self> {
+        Self::deserialize(Value::from(name)).ok()
+    }
+
     /// The level's name in Kubernetes.
     const fn name(self) -> &'static str {
         match self {
@@ -153,6 +161,10 @@ pub struct Config {
     pub allowed_external_ips: Vec<String>,
     /// The priority classes above the default that pods may have. `*` stands for all.
     pub allowed_priority_classes: Vec<String>,
+    /// The DeviceClasses that pods may request by their names. `*` stands for all.
+    pub allowed_device_classes: Vec<String>,
+    /// What closed namespaces may reach besides.
+    pub reachable: Reachable,
 }
 
 #[derive(Debug, Clone)]
@@ -241,6 +253,7 @@ struct Inner {
     tolerated: Mutex<BTreeMap<AppUid, String>>,
     namespaces: Mutex<BTreeSet<String>>,
     places: Mutex<places::Places>,
+    confinement: confinement::Confinement,
     /// Since when objects have been seen in deletion, by UID.
     going: Mutex<BTreeMap<String, Instant>>,
     /// Since when each of the driver's namespaces has been without an application.
@@ -352,6 +365,11 @@ impl KubernetesBackend {
         }
     }
 
+    /// Tries whether the cluster enforces NetworkPolicies, with pods of this image of `krake-node`.
+    pub async fn try_policy(&self, image: Option<String>, time: Duration) -> Enforcement {
+        self.inner().try_policy(image, time).await
+    }
+
     fn inner(&self) -> Arc<Inner> {
         Arc::clone(&self.current.read())
     }
@@ -363,6 +381,7 @@ async fn notice(inner: std::sync::Weak<Inner>, mut receiver: mpsc::Receiver<Noti
             return;
         };
         inner.on_noticed(&noticed);
+        inner.confinement.note(&noticed);
         inner.jobs.note(&noticed, || inner.marks());
         if noticed.object.has_kind(krake_workload::jobs::JobKind::Job) && !noticed.is_gone {
             inner.remember_owner(
@@ -613,6 +632,7 @@ impl Backend for KubernetesBackend {
             inner.shared_directories().await,
             inner.kinds_without_rights(),
             inner.machines_at_risk(),
+            inner.confinement.problems(),
         ]
         .concat()
     }
@@ -627,6 +647,27 @@ impl Backend for KubernetesBackend {
 
     async fn isolation_gap(&self) -> Option<String> {
         self.inner().isolation_gap().await
+    }
+
+    fn note_tenancy(&self, tenancy: Arc<Tenancy>) {
+        *self.inner().confinement.tenancy.lock() = tenancy;
+    }
+
+    async fn confine(&self) -> Result<(), BackendError> {
+        self.inner().confine().await
+    }
+
+    async fn confinement_changed(&self) {
+        let changed = Arc::clone(&self.inner().confinement.changed);
+        changed.notified().await;
+    }
+
+    async fn closing(&self) -> Result<Closing, BackendError> {
+        self.what_closing_changes().await
+    }
+
+    async fn enforcement(&self) -> Option<Enforcement> {
+        Some(self.inner().enforcement().await)
     }
 
     fn adoption(&self) -> Option<&dyn krake_driver::Adoption> {

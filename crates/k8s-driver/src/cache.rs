@@ -89,6 +89,27 @@ impl Cache {
         namespaced.or_else(|| self.get(uid, object, ""))
     }
 
+    /// The objects of some kinds whose JSON contains a text, with their applications and namespaces.
+    pub(crate) fn containing(
+        &self,
+        is_meant: impl Fn(&str) -> bool,
+        text: &str,
+    ) -> Vec<(AppUid, String, Value)> {
+        let (state, mut found) = (self.state.read(), Vec::new());
+        for (uid, objects) in &state.objects {
+            for ((object, namespace), json) in objects {
+                if is_meant(&object.kind) && json.contains(text) {
+                    let mut value = Arc::unwrap_or_clone(parse(json));
+                    // The items of a list lack these.
+                    value["apiVersion"] = object.api_version.as_str().into();
+                    value["kind"] = object.kind.as_str().into();
+                    found.push((*uid, namespace.clone(), value));
+                }
+            }
+        }
+        found
+    }
+
     pub(crate) fn is_synced(&self, api_version: &str, kind: &str) -> bool {
         let key = (api_version.to_owned(), kind.to_owned());
         self.state.read().synced.contains(&key)

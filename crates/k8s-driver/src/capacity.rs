@@ -4,13 +4,16 @@
 //! it has. `fit.rs` has the answers.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
+use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
 use krake_driver::{BackendError, Code};
 use krake_model::keys::KEEPING_ANNOTATION;
+use krake_workload::list;
 use krake_workload::priority::Priority;
 use krake_workload::requests::Amounts;
 use kube::ResourceExt as _;
@@ -114,9 +117,13 @@ pub(crate) enum Changed {
     KeptClaim,
 }
 
+/// The networks that a Kubernetes node has for its pods, and its own addresses.
+type NodeNetworks = (Vec<IpNet>, Vec<IpAddr>);
+
 #[derive(Debug, Default)]
 struct State {
     machines: Part<BTreeMap<String, Machine>>,
+    networks: Part<BTreeMap<String, NodeNetworks>>,
     pods: Part<Pods>,
     addressed: Part<BTreeMap<String, Addressed>>,
     /// The pods that have not ended, and have a priority class or a priority.
@@ -141,6 +148,14 @@ struct State {
 impl State {
     fn take_node(&mut self, news: &News) {
         self.machines.take(news, |node| Some(Machine::read(node)));
+        self.networks.take(news, |node| {
+            let ranges = list(&node.data["spec"], "podCIDRs").iter();
+            let addresses = list(&node.data["status"], "addresses").iter();
+            Some((
+                ranges.filter_map(|it| it.as_str()?.parse().ok()).collect(),
+                (addresses.filter_map(|it| it["address"].as_str()?.parse().ok())).collect(),
+            ))
+        });
     }
 
     fn take_pod(&mut self, news: &News) {
@@ -344,6 +359,23 @@ impl Capacity {
         let state = self.state.borrow();
         let mut open = state.machines.known.values().filter(|one| one.is_open());
         open.find_map(|machine| machine.address().map(ToOwned::to_owned))
+    }
+
+    /// The networks that the Kubernetes nodes have for their pods, and their own addresses.
+    pub(crate) fn node_networks(&self) -> (BTreeSet<IpNet>, BTreeSet<IpAddr>) {
+        let state = self.state.borrow();
+        let nodes = state.networks.known.values();
+        (
+            nodes
+                .clone()
+                .flat_map(|(ranges, _)| ranges)
+                .copied()
+                .collect(),
+            nodes
+                .flat_map(|(_, addresses)| addresses)
+                .copied()
+                .collect(),
+        )
     }
 
     /// Looks at the pods that have addresses, and at all pods. `None` until they have been read.

@@ -293,6 +293,12 @@ impl Cluster {
         self.kinds.read().with_status.contains(&key)
     }
 
+    /// Whether the cluster stores objects of a kind.
+    pub(crate) fn is_stored(&self, api_version: &str, kind: &str) -> bool {
+        let key = (api_version.to_owned(), kind.to_owned());
+        self.kinds.read().stored.contains(&key)
+    }
+
     /// Returns the API resource of a kind, and whether its objects are in namespaces.
     pub(crate) async fn resource(
         &self,

@@ -41,13 +41,21 @@ pub(crate) struct Kinds {
     pub(crate) known: BTreeMap<(String, String), (ApiResource, bool)>,
     /// Kinds whose objects have a status subresource.
     pub(crate) with_status: BTreeSet<(String, String)>,
+    /// Kinds whose objects can be listed and deleted. The others are questions or views.
+    pub(crate) stored: BTreeSet<(String, String)>,
     /// Group versions whose kinds could not be read. Their kinds are unknown, not absent.
     pub(crate) unread: BTreeSet<String>,
     pub(crate) read_at: Option<Instant>,
 }
 
 impl Kinds {
-    fn insert(&mut self, api_version: &str, kind: String, plural: String, namespaced: bool) {
+    fn insert(
+        &mut self,
+        api_version: &str,
+        (kind, plural): (String, String),
+        namespaced: bool,
+        verbs: &[String],
+    ) {
         let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
         let resource = ApiResource {
             group: group.to_owned(),
@@ -57,6 +65,12 @@ impl Kinds {
             plural,
         };
         let key = (api_version.to_owned(), kind);
+        if ["list", "delete"]
+            .iter()
+            .all(|verb| verbs.iter().any(|own| own == verb))
+        {
+            self.stored.insert(key.clone());
+        }
         self.known.insert(key, (resource, namespaced));
     }
 
@@ -69,7 +83,12 @@ impl Kinds {
                     self.with_status.insert(key);
                 }
                 Some(_) => {}
-                None => self.insert(api_version, found.kind, found.name, found.namespaced),
+                None => self.insert(
+                    api_version,
+                    (found.kind, found.name),
+                    found.namespaced,
+                    &found.verbs,
+                ),
             }
         }
     }
@@ -104,7 +123,7 @@ impl Kinds {
             self.with_status.insert(key);
         }
         let namespaced = found.scope.as_deref() == Some("Namespaced");
-        self.insert(api_version, kind, plural, namespaced);
+        self.insert(api_version, (kind, plural), namespaced, &found.verbs);
     }
 
     /// Notes that a group version could not be read, and keeps what was known about it.

@@ -15,7 +15,7 @@ use krake_workload::list;
 use krake_workload::machines::{API_VERSION, IMAGE_PREFIX, MACHINE};
 use serde_json::{Value, json};
 
-pub(crate) use self::render::rendered;
+pub(crate) use self::render::{Sources, rendered};
 pub(crate) use self::restarts::{prepare_restarts, risks};
 use crate::readiness::Health;
 

@@ -22,6 +22,7 @@ mod client;
 mod cluster;
 mod directories;
 mod discovery;
+mod egress;
 mod endpoints;
 pub mod fit;
 mod guard;
@@ -44,6 +45,7 @@ mod trouble;
 mod watching;
 
 pub use crate::backend::{Config, KubernetesBackend, PodSecurity, sealed_peers};
+pub use crate::egress::Reachable;
 pub use crate::fit::Growth;
 pub use crate::guard::ClusterGuard;
 pub use crate::install::{Installer, SnapshotClasses};

@@ -43,6 +43,7 @@ pub(crate) struct Metered {
     /// Its namespace and owners, if it has owners and does not always restart.
     pub(crate) runs_once: Option<Box<ObjectMeta>>,
     pub(crate) requests: Resources,
+    pub(crate) assumed: Resources,
     pub(crate) devices: Vec<(Arc<str>, u64)>,
     /// The models of those devices for which its machine names one.
     pub(crate) models: BTreeMap<Arc<str>, Arc<str>>,
@@ -191,6 +192,7 @@ impl Meter {
                         })
                     }),
                 requests: Resources::ZERO,
+                assumed: krake_workload::requests::assumed(spec),
                 devices: Vec::new(),
                 models: BTreeMap::new(),
                 from: start.map_or(now, |start| start.min(now)),

@@ -29,7 +29,9 @@ const ESCALATING: [&str; 3] = ["escalate", "bind", "impersonate"];
 type Rights<'a> = [&'a [&'a str]; 3];
 
 /// The rights with which a pod can change its own confinement.
-const UNCONFINING: [Rights<'_>; 6] = [
+const UNCONFINING: [Rights<'_>; 8] = [
+    [WRITE, &["networking.k8s.io"], &["networkpolicies"]],
+    [WRITE, &[""], &["resourcequotas"]],
     [
         WRITE,
         &[""],
@@ -117,6 +119,10 @@ impl TryFrom<String> for Right {
 pub struct RightsPolicy {
     /// The list to begin with.
     pub level: PodRights,
+    /// Whether the operator has left the level to the site's tenancy.
+    pub has_default_level: bool,
+    /// Whether the namespace is closed. `edit` and `admin` could open it.
+    pub is_closed: bool,
     /// Further rights that Roles may have.
     pub rights: Vec<Right>,
     /// Further ClusterRoles that bindings may name.
@@ -179,6 +185,19 @@ fn objects_in<'a>(manifests: impl IntoIterator<Item = &'a Value>) -> Vec<(Object
 }
 
 impl RightsPolicy {
+    /// The policy for one namespace. `is_strict` is the default of the site.
+    pub(crate) fn under(&self, is_strict: bool, is_closed: bool) -> Self {
+        Self {
+            level: if self.has_default_level && is_strict {
+                PodRights::Strict
+            } else {
+                self.level
+            },
+            is_closed,
+            ..self.clone()
+        }
+    }
+
     /// The Roles and bindings among `manifests` that the site refuses. `others` are the Roles that
     /// the namespace has apart from the application: a binding may name one of them.
     pub(crate) fn refusals<'a>(
@@ -229,7 +248,8 @@ impl RightsPolicy {
 
     fn admits_cluster_role(&self, binding: &ObjectRef, name: &str) -> bool {
         // In all namespaces, `edit` could start pods in one without limits.
-        let may_write = self.level != PodRights::Strict && binding.kind == "RoleBinding";
+        let may_write =
+            self.level != PodRights::Strict && !self.is_closed && binding.kind == "RoleBinding";
         name == "view"
             || (may_write && ["edit", "admin"].contains(&name))
             || self.cluster_roles.iter().any(|allowed| allowed == name)

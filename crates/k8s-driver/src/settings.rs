@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use ipnet::IpNet;
 use krake_driver::BackendError;
 use krake_model::FederationId;
 use krake_model::ids::is_dns_label;
@@ -12,7 +13,7 @@ use serde::{Deserialize, Deserializer};
 use crate::backend::TransferPolicy;
 use crate::naming::{PLACEHOLDER, real_names};
 use crate::{
-    Config, Growth, Images, KindName, KubernetesBackend, PodRights, PodSecurity, Right,
+    Config, Growth, Images, KindName, KubernetesBackend, PodRights, PodSecurity, Reachable, Right,
     RightsPolicy,
 };
 
@@ -46,9 +47,10 @@ pub struct Settings {
     /// The Pod Security Standard that pods have to meet.
     #[serde(default)]
     pub pod_security: PodSecurity,
-    /// Which permissions in the cluster applications may give to their pods.
+    /// Which permissions in the cluster applications may give to their pods. By default `strict`,
+    /// and `baseline` at a site that is open, or is older than closed namespaces.
     #[serde(default)]
-    pub pod_rights: PodRights,
+    pub pod_rights: Option<PodRights>,
     /// Further permissions that their Roles may have, such as `update configmaps`.
     #[serde(default)]
     pub allowed_rights: Vec<Right>,
@@ -69,6 +71,19 @@ pub struct Settings {
     /// there are none.
     #[serde(default)]
     pub allowed_priority_classes: Vec<String>,
+    /// The DeviceClasses that pods may request by their names, or `*`. No limit counts such devices.
+    /// By default there are none.
+    #[serde(default)]
+    pub allowed_device_classes: Vec<String>,
+    /// Further networks that the pods of closed namespaces may reach, such as `10.20.0.0/16`.
+    #[serde(default, deserialize_with = "krake_workload::machines::networks")]
+    pub reachable_networks: Vec<IpNet>,
+    /// Namespaces of the cluster whose pods they may reach, such as `monitoring`.
+    #[serde(default)]
+    pub reachable_namespaces: Vec<String>,
+    /// Further networks that may reach the ports of virtual machines in closed namespaces.
+    #[serde(default, deserialize_with = "krake_workload::machines::networks")]
+    pub allowed_sources: Vec<IpNet>,
     /// How far the cluster grows by itself. Capacity up to this limit counts.
     #[serde(default)]
     pub grows_to: Option<Growth>,
@@ -149,6 +164,15 @@ impl Settings {
                 "allowed_external_ips: `{text}` must be one address, such as 203.0.113.7, or `*` for all"
             ));
         }
+        if let Some(name) = self
+            .reachable_namespaces
+            .iter()
+            .find(|name| !is_dns_label(name))
+        {
+            return Err(format!(
+                "reachable_namespaces: `{name}` must be the name of a namespace in the cluster, such as `monitoring`"
+            ));
+        }
         if self.grows_to.as_ref().is_some_and(Growth::is_too_small) {
             return Err("grows_to has less cpu or memory than one new machine".to_owned());
         }
@@ -226,11 +250,19 @@ impl Settings {
             denied_kinds: self.denied_kinds.clone(),
             allowed_external_ips: self.allowed_external_ips.clone(),
             allowed_priority_classes: self.allowed_priority_classes.clone(),
+            allowed_device_classes: self.allowed_device_classes.clone(),
+            reachable: Reachable {
+                networks: self.reachable_networks.clone(),
+                namespaces: self.reachable_namespaces.clone(),
+                machines_from: self.allowed_sources.clone(),
+            },
         });
         Ok(backend
             .await?
             .granting(RightsPolicy {
-                level: self.pod_rights,
+                level: self.pod_rights.unwrap_or_default(),
+                has_default_level: self.pod_rights.is_none(),
+                is_closed: false,
                 rights: self.allowed_rights.clone(),
                 cluster_roles: self.allowed_cluster_roles.clone(),
             })

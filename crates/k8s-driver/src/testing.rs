@@ -86,6 +86,8 @@ pub(crate) fn config_of(directory: &Path, address: &str, user: &Value) -> Config
         denied_kinds: Vec::new(),
         allowed_external_ips: Vec::new(),
         allowed_priority_classes: Vec::new(),
+        allowed_device_classes: Vec::new(),
+        reachable: Default::default(),
     }
 }
 

@@ -74,17 +74,19 @@ pub(super) async fn show(State(shared): State<ApiState>) -> Answer {
     }
     findings.extend(of_assignments(federation));
     findings.extend(of_volumes(federation));
-    let (network, backends, issuers, gateways, doubts) = tokio::join!(
+    let (network, backends, issuers, gateways, doubts, (open, of_policies)) = tokio::join!(
         super::reachability::check(federation),
         of_backends(&shared),
         shared.parts.access.broken_issuers(),
         super::gateways::findings(&shared.parts),
-        super::public::check(federation)
+        super::public::check(federation),
+        super::tenancy::check(&shared.parts)
     );
     findings.extend(network.findings);
     let told = krake_node_catalog::shares::findings(&federation.catalog)
         .into_iter()
         .chain(gateways)
+        .chain(open)
         .chain(krake_node_catalog::operators::finding(
             &federation.catalog,
             &federation.site,
@@ -117,7 +119,7 @@ pub(super) async fn show(State(shared): State<ApiState>) -> Answer {
         };
         all.push(Finding::new(problem, help));
     }
-    let mut notes = network.notes;
+    let mut notes = [network.notes, of_policies].concat();
     let kept = krake_node_catalog::volumes::all(&federation.catalog);
     notes.extend(on_kept(&federation.site, kept.iter().map(|one| &one.spec)));
     Ok(Json(

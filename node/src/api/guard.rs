@@ -179,7 +179,7 @@ fn right_for_path(request: &Request) -> Wanted {
         Some(seals::PATH | seals::CHECK | seals::RESTORED) => {
             Wanted::new("create", rbac::GROUP, ROLE_BINDINGS).of(&part(3), "")
         }
-        Some(LEAVING | super::stakes::PATH) => {
+        Some(LEAVING | super::stakes::PATH | super::tenancy::PATH) => {
             Wanted::new("patch", GROUP, "sites").of("", &part(3))
         }
         _ if request.method() == Method::HEAD => Wanted::new("get", "", path),
@@ -301,7 +301,10 @@ pub(super) async fn admit(
         return refuse(uri.path(), error);
     }
     let needs_login = || {
-        parts.access.directory().limits_operators
+        parts
+            .access
+            .directory()
+            .limits(&operator_of(&parts.federation.site))
             || uri.path() == operators::PATH
             || krake_seal::token::read(token).is_some()
     };
@@ -313,7 +316,7 @@ pub(super) async fn admit(
     };
     let caller = match caller {
         Ok(caller) => Arc::new(caller),
-        Err(error) if error.code != 401 => return refuse(uri.path(), error),
+        Err(error) if !matches!(error.code, 401 | 403) => return refuse(uri.path(), error),
         Err(error) => {
             let why = is_attempt.then_some(error.message.as_str());
             note_failure(&shared, &peer, &wanted, why).await;

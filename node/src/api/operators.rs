@@ -38,7 +38,7 @@ pub(super) async fn set(
         return Err(ApiError::forbidden(text).into());
     }
     access.catch_up().await;
-    let command = krake_node_federation::audit::command(vec![set_limited(limited)], "");
+    let command = krake_node_federation::audit::command(set_limited(limited), "");
     let committed = catalog.propose(GroupId::META, command).await;
     let committed = committed.map_err(|error| write_error(&error))?;
     access.catch_up().await;

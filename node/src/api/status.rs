@@ -149,6 +149,7 @@ fn of(federation: &Federation, ready_timeout: Duration) -> Answer {
         "newestLevel": level::NEWEST,
         "pause": *federation.pause.lock(),
         "operatorsLimited": operators::are_limited(&federation.catalog),
+        "trustedOperator": operators::trusted_site(&federation.catalog),
         "servedBy": &*federation.site,
         "isolated": moment.isolated(),
         "catalogAgeSeconds": federation.catalog.age().map(|age| age.as_secs_f64()),

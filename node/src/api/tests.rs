@@ -106,7 +106,7 @@ impl Node {
             Vec::new(),
             Ledger::open(&data.path().join("site.redb")).unwrap(),
             Resources::ZERO,
-            &Config::default().limits,
+            &Config::default(),
             mpsc::channel(1).0,
         );
         let defaults = run::defaults(&Config::default());

@@ -1,6 +1,6 @@
 //! `krake-node mover`: the programs in the pods that copy volumes.
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use anyhow::{Context as _, bail};
 use clap::{Args, Subcommand};
 use krake_mover::control::{CONTROL_PORT, DATA_PORT, PAUSE_PORT, SCRATCH, VOLUMES};
 use krake_mover::pause::{Processes, Sidecar};
-use krake_mover::{Mover, Places, Role};
+use krake_mover::{Mover, Places, Role, trial};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// How often the program checks that its work goes on.
@@ -34,6 +34,12 @@ pub enum MoverCommand {
     /// Continue the processes of this pod when the parent process ends
     #[command(hide = true)]
     Watchdog,
+    /// Try whether the cluster enforces NetworkPolicies: dial this pod, or else listen
+    #[command(hide = true)]
+    TryPolicy {
+        /// The address of the pod that listens
+        server: Option<IpAddr>,
+    },
 }
 
 /// The flags of both ends.
@@ -69,6 +75,15 @@ pub async fn run(command: MoverCommand) -> anyhow::Result<()> {
                 listen,
             } => pause(token_digest, listen).await,
             MoverCommand::Watchdog => watch_parent(),
+            MoverCommand::TryPolicy { server: None } => Ok(trial::listen()?),
+            #[expect(
+                clippy::exit,
+                clippy::disallowed_methods,
+                reason = "the exit code is the result"
+            )]
+            MoverCommand::TryPolicy {
+                server: Some(server),
+            } => std::process::exit(trial::dial(server).into()),
         }
     };
     tokio::select! {

@@ -111,7 +111,8 @@ pub async fn restore(config: &Config, paths: &[PathBuf]) -> anyhow::Result<Resto
     let mut of_meta = changes(&backup, &own, &others, &members);
     // With `false`, a federation that has lost every administrator's login gets its rights back.
     of_meta.extend(
-        (config.federation.limit_operators).map(krake_node_catalog::operators::set_limited),
+        (config.federation.limit_operators.into_iter())
+            .flat_map(krake_node_catalog::operators::set_limited),
     );
     let mut changed = BTreeMap::from([(GroupId::META, of_meta)]);
     let replaced = members

@@ -2,7 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
+use anyhow::Context as _;
 use krake_config::Config;
+use krake_model::FederationId;
 use krake_node_federation::datadir::DataDir;
 use krake_node_federation::membership::{joining, ports};
 use krake_setup::Port;
@@ -33,6 +35,14 @@ impl krake_setup::Node for ThisNode {
             is_udp: port.is_udp,
         });
         ports::try_from_outside(token, &Vec::from_iter(ports)).await
+    }
+
+    fn federation(&self, data_directory: &Path) -> anyhow::Result<FederationId> {
+        let membership = DataDir::open(data_directory)?.membership()?;
+        Ok(membership
+            .context("the site is no member")?
+            .1
+            .federation_id()?)
     }
 
     async fn join(&self, config: &Config, token: &str) -> anyhow::Result<String> {

@@ -53,6 +53,8 @@ impl Site {
             denied_kinds: Vec::new(),
             allowed_external_ips: Vec::new(),
             allowed_priority_classes: Vec::new(),
+            allowed_device_classes: Vec::new(),
+            reachable: Default::default(),
         }
     }
 

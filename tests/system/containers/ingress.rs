@@ -48,6 +48,7 @@ pub(crate) fn an_ingress_loses_no_request_in_a_move(
     page: impl Fn(&str) -> String + Sync,
 ) {
     let _controllers = ["dresden", "paris"].map(|site| Controller::start(net, site));
+    succeeded(&ctl(net, "namespace grant default example.org"));
     let mut blog = server("blog", "dresden", "true");
     let backend = json!({"service": {"name": "blog", "port": {"number": 80}}});
     let path = json!({"path": "/", "pathType": "Prefix", "backend": backend});

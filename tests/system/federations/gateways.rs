@@ -42,9 +42,11 @@ pub(crate) fn answers(net: &Testnet, gateway: &str, host: &str, text: &str) {
 }
 
 fn names_belong_to_their_namespace(net: &Testnet) {
+    succeeded(&ctl(net, "namespace grant default example.org"));
     let mut shop = serving("shop", "stockholm");
     shop["spec"]["expose"] = json!([{"service": "shop", "hosts": ["www.example.org"]}, {"service": "shop", "protocol": "tcp"}]);
     succeeded(&ctl_with(net, "apply --wait", &shop));
+    says(net, "shop", ", www.example.org");
     let addresses = says(net, "shop", ":190")["status"]["addresses"].take();
     assert_eq!([&addresses[0], &addresses[1]], [SHOP, "www.example.org"]);
     assert!(succeeded(&ctl(net, "get apps")).contains(SHOP));

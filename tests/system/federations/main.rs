@@ -15,6 +15,7 @@ mod consensus;
 mod continuation;
 mod contract;
 mod custom;
+mod customers;
 mod dependents;
 mod devices;
 mod directories;

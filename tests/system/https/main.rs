@@ -234,6 +234,7 @@ fn exposed_applications_get_https_and_keep_it() {
     browser.envs(environment);
 
     let world = &World::start();
+    succeeded(&ctl(&world.net, "namespace grant default example.org"));
     let mut health = exposed("health", GRPC_SITE, &[]);
     let service = &mut health["spec"]["source"]["manifests"][1];
     service["spec"]["ports"][0]["appProtocol"] = "kubernetes.io/h2c".into();

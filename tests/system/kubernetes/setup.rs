@@ -98,7 +98,7 @@ fn found_on_a_terminal(directory: &Path, port: u16, gateway: u16) {
     for (shown, answer) in [
         ("Invitation", "new"),
         ("Name of the federation [krake]", ""),
-        ("one organisation [yes]", ""),
+        ("one organisation [no]", ""),
         ("Name of this site", "Oslo"),
         ("is not a site name", "oslo"),
         ("Organisation", "example.org"),
@@ -109,6 +109,7 @@ fn found_on_a_terminal(directory: &Path, port: u16, gateway: u16) {
         ("Provider, or none", "none"),
         ("Address", &format!("127.0.0.1:{port}")),
         ("Backend", ""),
+        ("site's network [no]", "yes"),
         ("cluster/kubeconfig]", ""),
         ("Image of the guard", "guard:1"),
         ("Real names", ""),
@@ -188,10 +189,16 @@ async fn setup_gives_a_node_its_rights_and_makes_it_a_member() {
     wait_for("the account has its rights", SOON, || {
         may("list nodes").status.success().then_some(())
     });
-    assert!(succeeded(&setup(line)).contains("joined federation krake as site bergen"));
+    let said = succeeded(&setup(line));
+    assert!(
+        said.contains("joined federation krake as site bergen"),
+        "{said}"
+    );
+    assert!(said.contains("NetworkPolicies were not tried"), "{said}");
     let written = |name: &str| std::fs::read_to_string(dir.join(name)).unwrap();
     assert!(written("bergen.toml").contains("pod_rights = \"strict\""));
     assert!(!written("oslo.toml").contains("pod_rights"));
+    assert!(written("oslo.toml").contains("open = true"));
     for file in ["oslo.toml", "bergen.toml"] {
         assert!(written(file).contains("real_names = true"), "{file}");
     }

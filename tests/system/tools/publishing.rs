@@ -33,6 +33,7 @@ fn the_printed_commands_publish_two_ingresses() {
         &ctl(&net, "expose ingress/web"),
         &["no gateway has an ingress", instead],
     );
+    succeeded(&ctl(&net, "namespace grant default example.org"));
     for warning in warnings {
         let (_, arguments) = warning.split_once(": krakectl ").expect(&warning);
         let told = succeeded(&ctl(&net, arguments.lines().next().unwrap()));

@@ -183,12 +183,13 @@ async fn is_as_stored(net: &Testnet, stored: &Value) {
     }
 }
 
-/// Whether all amounts are within a thousandth of the stored ones. The sites of the last release
-/// continue the account of their last hour, and the stored period is a share of that hour.
+/// Whether no amount is below the stored one, or much above it. The sites of the last release
+/// continue the account of their last hour, of which the stored period is a share. From now on, that
+/// hour also counts the containers without requests.
 fn is_close(amounts: &Value, stored: &Value) -> bool {
     stored.as_object().unwrap().iter().all(|(key, stored)| {
         let both = amounts[key].as_f64().zip(stored.as_f64());
-        both.is_some_and(|(amount, stored)| (amount - stored).abs() <= stored / 1000.0)
+        both.is_some_and(|(amount, stored)| (stored * 0.999..=stored * 1.25).contains(&amount))
     })
 }
 

@@ -1,6 +1,7 @@
 //! What applications take of their namespace's quotas, and whether another one fits.
 
 pub mod objects;
+pub mod ranges;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -273,6 +273,12 @@ impl Policy {
         all.flatten().flatten()
     }
 
+    /// Whether a stored binding gives a role to a principal.
+    pub fn names(&self, principal: &Principal) -> bool {
+        // The first one is that of everybody.
+        self.granted(principal).nth(1).is_some()
+    }
+
     /// The roles that a principal has, sorted.
     pub fn grants(&self, principal: &Principal) -> Vec<Grant> {
         let grants = self.granted(principal).map(|(grant, _)| grant.clone());

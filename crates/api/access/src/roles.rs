@@ -173,7 +173,7 @@ pub(crate) fn for_custom_kinds(name: &str, kinds: &[String]) -> Vec<Rule> {
 fn at_sites() -> Vec<Rule> {
     let (all, telling) = ([READ, WRITE].concat(), ["create", "update", "patch"]);
     vec![
-        objects(READ, "", &["limitranges", "replicationcontrollers"]),
+        objects(READ, "", &["replicationcontrollers"]),
         objects(READ, "", &["pods/log", "pods/status"]),
         objects(&telling, "", &["events"]),
         objects(&[READ, &telling].concat(), "events.k8s.io", &["events"]),
@@ -234,7 +234,7 @@ pub fn passes_seal(
     }: &Wanted,
 ) -> bool {
     match (group.as_str(), resource.as_str()) {
-        ("", "namespaces" | "resourcequotas") | (RBAC, _) => true,
+        ("", "namespaces" | "resourcequotas" | "limitranges") | (RBAC, _) => true,
         ("", "secrets" | "pods/log") => false,
         (KRAKE, "applications") if verb.starts_with("delete") => true,
         _ => READ.contains(&verb.as_str()),

@@ -11,6 +11,7 @@ mod view;
 use std::time::Duration;
 
 use krake_model::application::{AppPhase, ApplicationStatus};
+use krake_model::cause::Cause;
 use krake_model::command::Action;
 use krake_model::condition::{ConditionType, Reason};
 use krake_model::jobs::title_of;
@@ -185,6 +186,15 @@ impl Rules<'_> {
         }
     }
 
+    /// What a site says about the suspension of its namespace.
+    fn suspension(&self) -> Option<String> {
+        let mut copies = self.status.copies.iter();
+        copies
+            .find(|copy| copy.cause == Some(Cause::Suspended))?
+            .message
+            .clone()
+    }
+
     fn phase(&self, state: HealthState) -> String {
         let ready = self.status.condition(&ConditionType::Ready);
         match (self.status.phase.unwrap_or(AppPhase::Pending), self.batch) {
@@ -192,6 +202,7 @@ impl Rules<'_> {
             _ if state == HealthState::Unknown => "Unknown".to_owned(),
             _ if ready.is_some_and(|one| one.reason == Reason::Refused) => "Refused".to_owned(),
             (phase @ (AppPhase::Deleting | AppPhase::Failed), _) => phase.to_string(),
+            _ if self.suspension().is_some() => "Suspended".to_owned(),
             (_, Some(progress)) => format!("{progress:?}"),
             _ if self.manifests.is_empty()
                 && !self.status.copies.is_empty()

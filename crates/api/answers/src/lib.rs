@@ -3,6 +3,7 @@
 //! The dashboard's types in `ui/src/lib/types.ts` are generated from the types here. After a
 //! change, run `KRAKE_WRITE=1 cargo test -p krake-answers typescript`.
 
+pub mod closing;
 pub mod dashboard;
 pub mod decisions;
 pub mod doctor;

@@ -33,8 +33,8 @@ var kinds = []struct{ pkg, apiVersion, names string }{
 	{"api/autoscaling/v2", "autoscaling/v2", "HorizontalPodAutoscaler"},
 	{"api/batch/v1", "batch/v1", "CronJob Job"},
 	{"api/coordination/v1", "coordination.k8s.io/v1", "Lease"},
-	{"api/core/v1", "v1", "ConfigMap Endpoints Event Namespace Node PersistentVolumeClaim Pod " +
-		"PodTemplate ResourceQuota Secret Service ServiceAccount"},
+	{"api/core/v1", "v1", "ConfigMap Endpoints Event LimitRange Namespace Node " +
+		"PersistentVolumeClaim Pod PodTemplate ResourceQuota Secret Service ServiceAccount"},
 	{"api/discovery/v1", "discovery.k8s.io/v1", "EndpointSlice"},
 	{"api/networking/v1", "networking.k8s.io/v1", "Ingress NetworkPolicy"},
 	{"api/policy/v1", "policy/v1", "PodDisruptionBudget"},

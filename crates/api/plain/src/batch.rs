@@ -60,7 +60,7 @@ ties! {
     Large = "large": "it has more than {} KiB with the objects that it uses",
     Selected = "selected": "{} selects its pods",
     Role = "role": "its ServiceAccount has permissions through {}",
-    Isolated = "isolated": "the namespace has {}",
+    Isolated = "isolated": "{} selects its pods",
     Operated = "operated": "it may call Services that an operator creates for {}",
     Policy = "policy": "the policy of the namespace has {}",
     Services = "services": "the namespace has Services, and the Job can start at their site",

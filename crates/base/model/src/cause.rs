@@ -15,6 +15,8 @@ pub enum Cause {
     NodeRestarting,
     /// The operator's limit leaves too little for a new revision. The site applies it when it can.
     Limit,
+    /// An administrator has suspended the namespace.
+    Suspended,
     /// Anything else, including the causes that only later versions know.
     #[default]
     #[serde(other)]
@@ -35,6 +37,9 @@ pub struct Warning {
     pub kind: WarningKind,
     /// The problem, for people.
     pub message: String,
+    /// All objects that it is about, as `KIND/NAME`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub objects: Vec<String>,
 }
 
 /// The kind of a [`Warning`].
@@ -56,7 +61,11 @@ impl Warning {
     pub fn new(kind: WarningKind, detail: &str) -> Self {
         let known = legacy::WARNINGS.iter().find(|(own, _)| *own == kind);
         let message = format!("{}{detail}", known.map_or("", |(_, prefix)| prefix));
-        Self { kind, message }
+        Self {
+            kind,
+            message,
+            objects: Vec::new(),
+        }
     }
 }
 

@@ -138,6 +138,7 @@ names! {
             "the newest run of a [CronJob](../kubectl.md#cronjobs) fails",
         Published(&[(Exposed, true)]): "gateways serve all entries of `spec.expose`",
         NotPublished(&[(Exposed, false)]): "an entry lacks a name, a port or a gateway",
+        Unproven(&[(Exposed, false)]): "a host name waits for its [proof](networking.md#proofs-of-host-names)",
         NoGateway(&[(Exposed, false)]): "a gateway that its clients need does not run",
         Certified(&[(Https, true)]):
             "each name that wants [HTTPS](../networking.md#https) has a certificate at some gateway",

@@ -113,6 +113,10 @@ keys! {
             "that pin starts only from this capture",
         EXEMPT("krake.dev/catalog-exempt", "Namespace", User(Mark)):
             "it may exceed its [share of the catalog](access.md#shares-of-the-catalog)",
+        SUSPENDED("krake.dev/suspended", "Namespace", User(Text("a reason, or `\"true\"`"))):
+            "it is [suspended](../operate/customers.md#suspend-a-namespace)",
+        DOMAINS("krake.dev/domains", "Namespace", User(Text("domains, with commas"))):
+            "it may [publish their names](networking.md#proofs-of-host-names) without a proof",
         OPTIONAL("krake.dev/optional", "CRD, or one of its objects", User(Mark)):
             "sites without the kind [leave it out](plain-objects.md#optional-kinds)",
         COMPATIBLE("krake.dev/compatible", "CRD", User(Mark)):
@@ -196,6 +200,12 @@ keys! {
             "the namespace of the guard's pod, if its image has the mover",
         ADOPTED("krake.dev/adopted", "[adopted](../operate/adopting.md) Namespace",
             Krake(Annotation)): "its Jobs and Helm releases at that time",
+        EARLIER_LEVEL("krake.dev/earlier-pod-security", "Namespace", Krake(Annotation)):
+            "its level before a label in the federation raised it",
+        CLOSING_LABEL("krake.dev/closing", "NetworkPolicy", Krake(Label)):
+            "the site [closes the namespace](site-policy.md#closed-namespaces) with it",
+        EGRESS("krake.dev/egress", "NetworkPolicy in a closed namespace", Krake(Annotation)):
+            "its rules for egress before the site narrowed them, as JSON",
         LEDGER_LABEL("krake.dev/ledger", "ledger", Reserved(Label)): "marks it",
         SEAL_LABEL("krake.dev/seal", "[mark of a seal](../trust.md#when-a-holder-loses-its-files)",
             Reserved(Label)): "the sealed namespace",

@@ -100,7 +100,7 @@ pub static KINDS: LazyLock<Vec<Descriptor>> = LazyLock::new(|| {
 
 /// The kinds that are not those of plain objects.
 #[rustfmt::skip]
-const OWN: [Descriptor; 19] = {
+const OWN: [Descriptor; 20] = {
     use Holder::{Admin, Basic, Edit, FederationAdmin as Top, View};
     use Storage::{Application, Federation, Rights};
     [
@@ -118,6 +118,7 @@ const OWN: [Descriptor; 19] = {
         kind((EVENTS, "events"),            Application, (View, Top)),
         kind(("", "namespaces"),            Federation,  (Top, Top)),
         access(kind(("", "resourcequotas"),        Rights,      (View, Top))),
+        access(kind(("", "limitranges"),           Rights,      (View, Top))),
         access(kind((RBAC, "roles"),               Rights,      (Admin, Admin))),
         access(kind((RBAC, "rolebindings"),        Rights,      (Admin, Admin))),
         access(kind((RBAC, "clusterroles"),        Federation,  (Top, Top))),

@@ -192,7 +192,14 @@ mod tests {
             ("not checked: no port", WarningKind::NotChecked),
         ] {
             let message = text.to_owned();
-            assert_eq!(read(text), Some(Warning { kind, message }));
+            assert_eq!(
+                read(text),
+                Some(Warning {
+                    objects: Vec::new(),
+                    kind,
+                    message
+                })
+            );
         }
         assert_eq!(read::<Warning>("0 of 1 pods are ready"), None);
     }

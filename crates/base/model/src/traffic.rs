@@ -39,7 +39,7 @@ pub struct Expose {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub https: Option<bool>,
     /// Whether gateways redirect the requests of an `http` entry from `http://` to `https://`.
-    /// Default: false.
+    /// Default: as soon as the name has its certificate.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub redirect: Option<bool>,
 }

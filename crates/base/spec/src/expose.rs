@@ -31,8 +31,8 @@ pub struct Entrance {
     pub hosts: Vec<String>,
     /// Whether gateways end TLS for it. `None`: those that can.
     pub https: Option<bool>,
-    /// Whether they send clients from `http://` to `https://`.
-    pub redirect: bool,
+    /// Whether they send clients from `http://` to `https://`. `None`: those with a certificate.
+    pub redirect: Option<bool>,
 }
 
 /// The gateway that a backend has, or that an application needs.
@@ -54,6 +54,12 @@ pub fn needed(spec: &ApplicationSpec) -> Gateway {
         None => Gateway::Services,
     });
     needs.max().unwrap_or_default()
+}
+
+/// The valid hosts that the entries name themselves, whether or not their objects exist.
+pub fn hosts_of_entries(spec: &ApplicationSpec) -> impl Iterator<Item = String> {
+    let all = spec.expose.iter().flat_map(|entry| &entry.hosts);
+    all.filter(|host| is_host(host)).cloned()
 }
 
 /// Whether `name` is a host name with at least two labels, and no address.
@@ -271,7 +277,7 @@ fn read(manifests: &[Value], entry: &Expose, services: &[Service]) -> Result<Vec
         protocol,
         hosts: hosts.clone(),
         https: if is_http { entry.https } else { Some(false) },
-        redirect: entry.redirect == Some(true),
+        redirect: entry.redirect,
     };
     Ok(ways.into_iter().map(entrance).collect())
 }

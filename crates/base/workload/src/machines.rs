@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use ipnet::IpNet;
 use krake_model::cause::{Warning, WarningKind};
 use krake_model::ids::is_dns_label;
 use krake_model::resources::parse_quantity;
 use krake_model::{Resources, Viewed as _};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value, json};
 
 use crate::{Unreadable, digest, list, quoted};
@@ -21,6 +22,10 @@ pub const STACK: &str = "HeatStack";
 pub const IMAGE_PREFIX: &str = "image/";
 /// The field that names the port at which a new machine has to answer.
 pub const READY_PORT: &str = "readyPort";
+/// The field with the further networks that may reach a machine's ports.
+pub const ALLOW_FROM: &str = "allowFrom";
+/// The most such networks.
+const SOURCES_MAX: usize = 10;
 /// The most machines of one manifest.
 pub const REPLICAS_MAX: u64 = 20;
 /// The most ports of one manifest.
@@ -111,6 +116,8 @@ pub struct Machine {
     pub ports: Vec<Port>,
     /// The number of the port that `readyPort` names. It is 0 for `false`.
     pub ready_port: Option<u16>,
+    /// The networks that may reach its ports, besides the gateway and its namespace.
+    pub allow_from: Vec<IpNet>,
     /// The rest.
     pub shape: Shape,
 }
@@ -230,6 +237,40 @@ fn ports(spec: &Value) -> Result<Vec<Port>, Unreadable> {
     Ok(ports)
 }
 
+/// Reads a list of networks. An address stands for itself.
+///
+/// # Errors
+/// The first entry that is neither.
+pub fn networks<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<IpNet>, D::Error> {
+    let read = |text: String| {
+        let network = (text.parse()).or_else(|_| text.parse::<std::net::IpAddr>().map(IpNet::from));
+        network.map(|it| it.trunc()).map_err(|_| {
+            let text = text.escape_debug().to_string();
+            serde::de::Error::custom(format!(
+                "`{text:.64}` is no address or network, such as 203.0.113.0/24"
+            ))
+        })
+    };
+    Vec::deserialize(deserializer)?
+        .into_iter()
+        .map(read)
+        .collect()
+}
+
+fn allow_from(spec: &Value) -> Result<Vec<IpNet>, Unreadable> {
+    let path = &format!(".spec.{ALLOW_FROM}");
+    match &spec[ALLOW_FROM] {
+        Value::Null => Ok(Vec::new()),
+        Value::Array(all) if all.len() <= SOURCES_MAX && all.iter().all(Value::is_string) => {
+            networks(&spec[ALLOW_FROM]).or_else(|error| wrong(path, error.to_string()))
+        }
+        _ => wrong(
+            path,
+            format!("must be a list of at most {SOURCES_MAX} networks, such as [203.0.113.0/24]"),
+        ),
+    }
+}
+
 fn ready_port(spec: &Value) -> Result<Option<u16>, Unreadable> {
     let named = &spec[READY_PORT];
     let is_named = |port: &Port| !port.is_udp && (*named == port.port || *named == port.name);
@@ -273,7 +314,8 @@ impl Machine {
             ".spec",
             spec,
             &[
-                "cpu", "memory", "disk", "image", "userData", "ports", READY_PORT, "replicas",
+                "cpu", "memory", "disk", "image", "userData", "ports", READY_PORT, ALLOW_FROM,
+                "replicas",
             ],
         )?;
         let disk = &if spec["disk"].is_object() {
@@ -312,6 +354,7 @@ impl Machine {
             replicas: whole(".spec.replicas", &spec["replicas"], REPLICAS_MAX, Some(1))?,
             ports: ports(spec)?,
             ready_port: ready_port(spec)?,
+            allow_from: allow_from(spec)?,
             shape: Shape::Machine {
                 image: image.to_owned(),
                 user_data: user_data.to_owned(),
@@ -365,6 +408,7 @@ impl Machine {
             )?,
             ports: ports(spec)?,
             ready_port: ready_port(spec)?,
+            allow_from: Vec::new(),
             shape: Shape::Stack {
                 template,
                 parameters: spec["parameters"].as_object().cloned().unwrap_or_default(),

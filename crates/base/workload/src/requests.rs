@@ -60,6 +60,29 @@ pub fn is_sidecar(container: &Value) -> bool {
     container["restartPolicy"] == "Always"
 }
 
+/// What reports add to the requests of a pod, so that no container runs for free. These are the
+/// amounts that Kubernetes' scheduler assumes when it scores nodes.
+pub fn assumed(spec: &Value) -> Resources {
+    let sidecars = list(spec, "initContainers")
+        .iter()
+        .filter(|it| is_sidecar(it));
+    let running = list(spec, "containers").iter().chain(sidecars);
+    let lacking = |name: &str| {
+        let has = |object: &Value| {
+            let parts = ["requests", "limits"].map(|part| &object["resources"][part][name]);
+            parts
+                .iter()
+                .any(|amount| millis(amount).is_ok_and(|it| it > 0))
+        };
+        running.clone().filter(|it| !has(spec) && !has(it)).count() as u64
+    };
+    Resources {
+        cpu_millis: 100 * lacking(CPU),
+        memory_bytes: (200 << 20) * lacking(MEMORY),
+        pods: 0,
+    }
+}
+
 /// The requests of one pod.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Requests {

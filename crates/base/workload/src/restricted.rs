@@ -1,7 +1,8 @@
 //! The fields that reach beyond a namespace, and that a site admits only if its operator does.
 //!
 //! `externalIPs` draws the traffic of all pods for an address, and a system priority class evicts
-//! other pods. Nodes up to 0.6.0 admitted both, so what they have stored stays admitted.
+//! other pods. Devices that are requested by their DeviceClass pass every limit and quota. What
+//! earlier releases have stored with these stays admitted.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +21,12 @@ pub enum Field {
     ExternalIp,
     /// A `priorityClassName` that begins with `system-`.
     PriorityClass,
+    /// A `deviceClassName`, or a resource that is named after a DeviceClass.
+    DeviceClass,
 }
+
+/// Before the name of a DeviceClass, it makes a resource that containers can request.
+const OF_CLASS: &str = "deviceclass.resource.kubernetes.io/";
 
 /// A value of a restricted field in an object. Applications store its text.
 #[derive(Clone, Copy, Debug)]
@@ -37,6 +43,7 @@ impl std::fmt::Display for Use<'_> {
         let field = match self.field {
             Field::ExternalIp => "externalIPs",
             Field::PriorityClass => "priorityClassName",
+            Field::DeviceClass => "the DeviceClass",
         };
         write!(
             f,
@@ -70,6 +77,12 @@ pub fn uses(object: &Value) -> Vec<Use<'_>> {
             .filter(|it| is_system_class(it))
         {
             add(Field::PriorityClass, class);
+        }
+        let resources = ["requests", "limits"].map(|part| one[part].as_object());
+        let resources = resources.into_iter().flatten().flat_map(|all| all.keys());
+        let classes = resources.filter_map(|name| name.strip_prefix(OF_CLASS));
+        for class in BTreeSet::from_iter(classes.chain(one["deviceClassName"].as_str())) {
+            add(Field::DeviceClass, class);
         }
         left.extend(one.as_object().into_iter().flat_map(|all| all.values()));
         left.extend(one.as_array().into_iter().flatten());
@@ -112,6 +125,20 @@ pub fn note_earlier(old: &Value, new: &mut Value, history: impl FnOnce() -> Opti
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_device_class_counts_as_a_resource_and_in_a_claim() {
+        let limits = json!({"deviceclass.resource.kubernetes.io/gpu.nvidia.com": 1, "cpu": 1});
+        let request = json!({"exactly": {"deviceClassName": "gpu.nvidia.com"}});
+        for spec in [
+            json!({"containers": [{"resources": {"limits": limits, "requests": limits}}]}),
+            json!({"spec": {"devices": {"requests": [request]}}}),
+        ] {
+            let object = json!({"kind": "K", "metadata": {"name": "a"}, "spec": spec});
+            let found = Vec::from_iter(uses(&object).iter().map(Use::to_string));
+            assert_eq!(found, ["the DeviceClass gpu.nvidia.com in K/a"]);
+        }
+    }
 
     #[test]
     fn a_rollback_may_bring_back_a_use_from_the_history() {

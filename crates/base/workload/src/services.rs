@@ -51,6 +51,8 @@ pub struct Policy {
     pub name: String,
     /// Whether one of its rules admits all clients, at least at some ports.
     pub admits_anyone: bool,
+    /// Whether it has rules, and all of them do. It then tells no callers apart.
+    pub admits_all_alike: bool,
     selector: Value,
 }
 
@@ -235,6 +237,10 @@ pub fn policies(manifests: &[Value]) -> Vec<Policy> {
         name: name.to_owned(),
         admits_anyone: (list(&policy["spec"], "ingress").iter())
             .any(|rule| list(rule, "from").is_empty()),
+        admits_all_alike: (list(&policy["spec"], "ingress").iter())
+            .map(|rule| list(rule, "from").is_empty())
+            .min()
+            == Some(true),
         selector: policy["spec"]["podSelector"].clone(),
     };
     limiting.map(read).collect()

@@ -199,6 +199,9 @@ pub enum Command {
     /// Manage users, their tokens and their roles
     #[command(subcommand)]
     User(UserCommand),
+    /// Suspend, resume or remove a namespace, or grant it a domain
+    #[command(subcommand, visible_alias = "ns")]
+    Namespace(super::namespace::NamespaceCommand),
     /// Make a namespace trust only the sites that you name, or show its holders and tokens
     ///
     /// Only these holders read its Secrets and run its applications, and only its own tokens change
@@ -653,6 +656,23 @@ pub enum SiteCommand {
         /// Names of the sites
         #[arg(required = true)]
         sites: Vec<String>,
+    },
+    /// Close the older and the adopted namespaces at a site, as new ones are
+    ///
+    /// Their pods then reach no other namespace and no private network, and get only the strict
+    /// permissions. The command first lists the known calls, Roles and ports that this affects, and
+    /// asks. No pod restarts.
+    Close {
+        /// Name of the site
+        site: String,
+        /// List what it would affect, and change nothing
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Undo `site close`; namespaces that were closed from their start stay closed
+    Reopen {
+        /// Name of the site
+        site: String,
     },
 }
 

@@ -1,5 +1,6 @@
 //! Small commands: `site`, `token`, `config`, `version`, `init`, `completion` and `man`.
 
+mod closing;
 mod drain;
 
 use std::io::Write;
@@ -24,7 +25,7 @@ const CORDONED: Wish = &[("cordoned", true)];
 const DRAINED: Wish = &[("cordoned", true), ("draining", true)];
 const USED: Wish = &[("cordoned", false), ("draining", false)];
 
-/// `site cordon|drain|uncordon`.
+/// `site …`.
 ///
 /// # Errors
 /// When a site does not exist or is not drained in time, or no node answers.
@@ -41,6 +42,10 @@ pub async fn site(session: &Session, command: &SiteCommand) -> Outcome {
         }
         SiteCommand::Drain { sites, .. } => (sites, DRAINED, "draining"),
         SiteCommand::Uncordon { sites } => (sites, USED, "uncordoned"),
+        SiteCommand::Close { site, dry_run } => {
+            return closing::close(session, site, *dry_run).await;
+        }
+        SiteCommand::Reopen { site } => return closing::reopen(session, site).await,
     };
     let resource = Resource::named("Site", "sites", false);
     let mut stakes = Vec::new();

@@ -22,6 +22,7 @@ mod kinds;
 mod login;
 mod manage;
 mod moves;
+mod namespace;
 mod oidc;
 mod operators;
 mod output;
@@ -231,6 +232,7 @@ async fn run_at_node(session: &Session, command: &Command) -> Outcome {
         Command::Upgrade(UpgradeCommand::Finish) => upgrade::finish(session).await,
         Command::Upgrade(UpgradeCommand::Defaults) => upgrade::defaults(session).await,
         Command::Wait(arguments) => wait::run(session, arguments).await,
+        Command::Namespace(command) => namespace::run(session, command).await,
         Command::Site(command) => manage::site(session, command).await,
         Command::Consensus(command) => consensus::run(session, command).await,
         Command::Token(command) => manage::token(session, command).await,

@@ -14,7 +14,7 @@ use crate::client::Request;
 pub enum OperatorsCommand {
     /// Say what the operators of sites may do at their sockets
     Status,
-    /// Limit the socket of each node to its own site
+    /// Limit the socket of each node to its own site, also the founder's
     ///
     /// An operator then sees what runs at its site, cordons, drains and removes that site, and
     /// takes backups. All else needs a login, and so does this command. That prevents mistakes and
@@ -45,7 +45,10 @@ pub async fn run(session: &Session, command: &OperatorsCommand) -> Outcome {
     let client = &session.client;
     if matches!(command, OperatorsCommand::Status) {
         let status: Value = client.send(&Request::get("/v1/status")).await?.json()?;
-        return session.ui.out(state(status["operatorsLimited"] == true));
+        let trusted = status["trustedOperator"].as_str();
+        let except = trusted.map(|site| format!(", except that of the founder {site}"));
+        let state = state(status["operatorsLimited"] == true);
+        return (session.ui).out(&format!("{state}{}", except.unwrap_or_default()));
     }
     let limited = matches!(command, OperatorsCommand::Limit);
     let body = json!({"limited": limited}).to_string();

@@ -41,10 +41,11 @@ pub fn encode(text: &str) -> String {
 }
 
 /// Group, kind and short names of these kinds, and whether they have namespaces.
-const OF_KUBERNETES: [(&str, &str, &[&str], bool); 8] = [
+const OF_KUBERNETES: [(&str, &str, &[&str], bool); 9] = [
     ("", "Pod", &["po"], true),
     ("", "Namespace", &["ns"], false),
     ("", "ResourceQuota", &["quota"], true),
+    ("", "LimitRange", &["limits"], true),
     ("batch", "Job", &[], true),
     (rbac::GROUP, "Role", &[], true),
     (rbac::GROUP, "RoleBinding", &[], true),

@@ -99,6 +99,37 @@ impl Reports<'_> {
         }
     }
 
+    /// The copy while its namespace is suspended. What a later copy would continue stays as in the
+    /// `last` report.
+    pub fn suspended(
+        self,
+        observed: Option<&Observed>,
+        last: Option<CopyReport>,
+        why: String,
+    ) -> CopyReport {
+        let bare = self.state(ReportedState::Progressing, Some(why));
+        let now = observed.map_or_else(|| bare.clone(), |observed| self.observed(observed));
+        let last = last.unwrap_or_else(|| bare.clone());
+        CopyReport {
+            cause: Some(Cause::Suspended),
+            ready: now.ready,
+            namespace: now.namespace,
+            has_data: now.has_data,
+            claims: now.claims,
+            volumes: now.volumes,
+            completed: now.completed,
+            ended: now.ended,
+            schedules: now.schedules,
+            objects: now.objects,
+            wanted: last.wanted.max(now.wanted),
+            replicas: last.replicas,
+            rollouts: last.rollouts,
+            origin: last.origin,
+            jobs: last.jobs,
+            ..bare
+        }
+    }
+
     /// The objects that are not ready, with what the manifests say about their pods.
     fn unready(self, observed: &Observed) -> Vec<Unready> {
         let manifests = &self.assignment.manifests;

@@ -160,9 +160,14 @@ pub(crate) fn cause(report: Option<&CopyReport>) -> &'static str {
         _ if report.is_some_and(|report| report.retry_elsewhere) => "no room",
         Some(Cause::Image) => "no image",
         // Between two crashes a container runs for a moment, so these two cannot be told apart.
-        Some(Cause::Container | Cause::NodeRestarting | Cause::Limit | Cause::Other) | None => {
-            "not ready"
-        }
+        Some(
+            Cause::Container
+            | Cause::NodeRestarting
+            | Cause::Limit
+            | Cause::Suspended
+            | Cause::Other,
+        )
+        | None => "not ready",
     }
 }
 

@@ -755,6 +755,9 @@ fn phase_of_current(
             };
             (AppPhase::Running, text)
         }
+        CopyState::Progressing if copy.cause == Some(Cause::Suspended) => {
+            (AppPhase::Progressing, detail("is stopped"))
+        }
         CopyState::Pending | CopyState::Progressing => {
             (AppPhase::Progressing, detail("is starting"))
         }

@@ -16,11 +16,13 @@ mod dependents;
 mod instances;
 mod jobs;
 mod meter;
+mod tenancy;
 mod traffic;
 mod transfers;
 mod volumes;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use krake_model::Resources;
@@ -33,6 +35,7 @@ pub use self::dependents::{Alteration, Dependent, DependentKind, is_shown_as_cla
 pub use self::instances::{Answer, Instance, Instances};
 pub use self::jobs::{Hold, JobOrder, KeepsJob, OpenRun, TimedJob, Width};
 pub use self::meter::PodTime;
+pub use self::tenancy::{Closing, Enforcement, Listener, Tenancy};
 pub use self::traffic::{Answered, Traffic};
 pub use self::transfers::{HeldTransfer, Side, TransferOrder, Transfers};
 pub use self::volumes::{Claim, VolumeChange, Volumes};
@@ -208,7 +211,7 @@ pub trait Backend: Copies + Volumes + Instances + Traffic + 'static {
 
     /// Limits what the federation's pods may request of each device, such as `nvidia.com/gpu`. It is
     /// called before the first inventory.
-    fn limit_devices(&self, _limits: BTreeMap<std::sync::Arc<str>, u64>) {}
+    fn limit_devices(&self, _limits: BTreeMap<Arc<str>, u64>) {}
 
     /// Where the backend differs from what the operator has configured: it lacks an image, or runs
     /// an application with rights that the site refuses.
@@ -234,6 +237,36 @@ pub trait Backend: Copies + Volumes + Instances + Traffic + 'static {
 
     /// Why the NetworkPolicy of a sealed namespace admits the pods of other namespaces here.
     async fn isolation_gap(&self) -> Option<String> {
+        None
+    }
+
+    /// Tells how namespaces are kept apart. It holds for every later apply.
+    fn note_tenancy(&self, _tenancy: Arc<Tenancy>) {}
+
+    /// Closes, opens and suspends what the backend has already, as [`Tenancy`] says.
+    ///
+    /// # Errors
+    /// The first namespace that could not be changed. All others were tried.
+    async fn confine(&self) -> Result<(), BackendError> {
+        Ok(())
+    }
+
+    /// Returns when [`Backend::confine`] may have work that the [`Tenancy`] does not show.
+    async fn confinement_changed(&self) {
+        std::future::pending::<()>().await;
+    }
+
+    /// What would change if the operator closed all namespaces.
+    ///
+    /// # Errors
+    /// When the backend does not answer.
+    async fn closing(&self) -> Result<Closing, BackendError> {
+        Ok(Closing::default())
+    }
+
+    /// Whether NetworkPolicies have an effect. The first call may take half a minute. `None` from a
+    /// backend that has none.
+    async fn enforcement(&self) -> Option<Enforcement> {
         None
     }
 

@@ -18,6 +18,8 @@ pub struct PodTime {
     pub job: Option<String>,
     /// Its requests.
     pub requests: Resources,
+    /// What reports add for its containers without requests.
+    pub assumed: Resources,
     /// Its devices, such as `nvidia.com/gpu`.
     pub devices: Vec<(Arc<str>, u64)>,
     /// The models of those devices for which its machine names one.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
-use krake_driver::{Backend, BackendError, Capabilities, Inventory};
+use krake_driver::{Backend, BackendError, Capabilities, Closing, Inventory, Tenancy};
 use krake_model::{AppUid, FederationId, Resources};
 use krake_workload::machines::{API_VERSION, IMAGE_PREFIX, MACHINE, STACK};
 use parking_lot::Mutex;
@@ -48,6 +48,7 @@ impl Site {
 pub struct Machines {
     pub(crate) site: Site,
     pub(crate) cache: Arc<Cache>,
+    pub(crate) tenancy: Mutex<Arc<Tenancy>>,
     identity: OnceCell<String>,
     /// The room that workloads take, with the flavours of the backend, by their manifests.
     pub(crate) sizes: Mutex<BTreeMap<String, Resources>>,
@@ -77,6 +78,7 @@ impl Machines {
         Self {
             cache: Cache::follow(Arc::new(platform), site.prefix()),
             site,
+            tenancy: Mutex::default(),
             identity: OnceCell::new(),
             sizes: Mutex::default(),
             contents: Mutex::default(),
@@ -147,6 +149,28 @@ impl Backend for Machines {
     }
 
     async fn problems(&self) -> Vec<String> {
-        self.cache.platform.problems().await
+        let (platform, closes) = (&self.cache.platform, self.tenancy.lock().closes);
+        let choice = platform.why_guests_choose().filter(|_| closes);
+        let mut problems = platform.problems().await;
+        problems.extend(
+            choice.map(|why| format!("it takes no new machines of closed namespaces: {why}")),
+        );
+        problems
+    }
+
+    fn note_tenancy(&self, tenancy: Arc<Tenancy>) {
+        *self.tenancy.lock() = tenancy;
+    }
+
+    async fn confine(&self) -> Result<(), BackendError> {
+        self.confine_all().await
+    }
+
+    async fn confinement_changed(&self) {
+        self.cache.readdressed.notified().await;
+    }
+
+    async fn closing(&self) -> Result<Closing, BackendError> {
+        self.cache.look(|units| self.closing_of(units)).await
     }
 }

@@ -71,6 +71,8 @@ pub(crate) struct Cache {
     pub(crate) changes: broadcast::Sender<AppUid>,
     /// Tells that machines have changed.
     pub(crate) rewired: Notify,
+    /// The same, for the sources that their neighbours admit.
+    pub(crate) readdressed: Notify,
     /// Tells that a unit has become busy.
     stirred: Arc<Notify>,
 }
@@ -83,6 +85,7 @@ impl Cache {
             known: watch::Sender::default(),
             changes: broadcast::channel(4096).0,
             rewired: Notify::new(),
+            readdressed: Notify::new(),
             stirred: Arc::default(),
         });
         tokio::spawn(follow(Arc::downgrade(&cache), prefix));
@@ -116,6 +119,7 @@ impl Cache {
                 let _ = self.changes.send(mark.uid);
             }
             self.rewired.notify_one();
+            self.readdressed.notify_one();
         }
         known
             .units

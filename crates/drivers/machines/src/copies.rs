@@ -161,6 +161,12 @@ impl Machines {
         });
         let (built, new) = split.await?;
         let namespace = &workload.app.namespace;
+        if let Some(why) = self.cache.platform.why_guests_choose()
+            && !new.is_empty()
+            && self.tenancy.lock().is_closed(namespace, None)
+        {
+            return Err(BackendError::new(Code::Forbidden, why));
+        }
         let size = self.cache.platform.check(namespace, &new).await?;
         let size = built
             .iter()
@@ -328,13 +334,20 @@ impl Copies for Machines {
             return Err(BackendError::new(Code::Conflict, text));
         }
         let has_checker = self.cache.has_checker();
-        let (mark, due) = next_mark(
+        let (mut mark, due) = next_mark(
             workload,
             &machines,
             copy,
             has_checker,
             &mut self.contents.lock(),
         )?;
+        self.cache
+            .look(|units| {
+                for part in &mut mark.parts {
+                    part.sources = self.sources(units, &workload.app.namespace, part);
+                }
+            })
+            .await?;
         let platform = &self.cache.platform;
         match copy.filter(|copy| copy.mark.parts == mark.parts) {
             Some(copy) if !copy.needs_build() => {
@@ -390,7 +403,14 @@ impl Copies for Machines {
 
     async fn observe_one(&self, uid: AppUid) -> Result<Option<Observed>, BackendError> {
         self.cache
-            .look(|units| copy_of(units, uid).map(Marked::observe))
+            .look(|units| {
+                let copy = copy_of(units, uid)?;
+                let mut observed = copy.observe();
+                // An update would interrupt the work on a stack.
+                observed.drifted |=
+                    !copy.unit.progress.is_working() && self.has_other_sources(units, copy);
+                Some(observed)
+            })
             .await
     }
 
@@ -457,7 +477,11 @@ impl Copies for Machines {
         for name in kept {
             self.power_off(&name).await?;
         }
-        Ok(())
+        let namespaces = self.cache.look(|units| {
+            let marks = units.values().filter_map(|entry| entry.mark.as_ref());
+            marks.map(|mark| mark.app.namespace.clone()).collect()
+        });
+        self.cache.platform.tidy(&namespaces.await?).await
     }
 
     async fn fence(&self, _: AppUid) -> Result<(), BackendError> {

@@ -488,6 +488,8 @@ mod tests {
                 ports: Vec::new(),
                 ready_port: None,
                 content: None,
+                allow_from: Vec::new(),
+                sources: None,
             }],
             data: BTreeSet::new(),
             outdated: BTreeMap::new(),

@@ -6,6 +6,7 @@
 
 mod backend;
 mod cache;
+mod confinement;
 mod copies;
 mod instances;
 mod judge;
@@ -15,6 +16,6 @@ mod traffic;
 mod volumes;
 
 pub use backend::{Machines, Site};
-pub use krake_workload::machines::{Machine, Port, Shape};
+pub use krake_workload::machines::{Machine, Port, Shape, networks};
 pub use mark::{Mark, Part};
 pub use platform::{Instance, Order, Platform, Progress, Room, State, Unit};

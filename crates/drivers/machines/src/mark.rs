@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ipnet::IpNet;
 use krake_model::volume::Keeping;
 use krake_model::{AppKey, AppUid, Epoch};
 use krake_workload::machines::{Machine, Port, checked_port};
@@ -62,6 +63,12 @@ pub struct Part {
     /// See [`Machine::content`]. The marks of 0.5.0 lack it, and get it with their next build.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub content: Option<String>,
+    /// See [`Machine::allow_from`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub allow_from: Vec<IpNet>,
+    /// The only networks that may reach its ports. `None` admits all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sources: Option<BTreeSet<IpNet>>,
 }
 
 impl Part {
@@ -78,6 +85,8 @@ impl Part {
             ports: machine.ports.clone(),
             ready_port: machine.ready_port,
             content: same.map_or_else(|| Some(machine.content()), |part| part.content.clone()),
+            allow_from: machine.allow_from.clone(),
+            sources: None,
         }
     }
 
@@ -113,6 +122,15 @@ impl Mark {
     /// The [`Part::build`] that a piece of a part has now.
     pub fn build_of<'a>(&'a self, part: &'a Part, piece: &str) -> &'a str {
         self.outdated.get(piece).unwrap_or(&part.build)
+    }
+
+    /// The sources of the part with this name. See [`Part::sources`].
+    pub fn sources_of(&self, name: &str) -> Option<&BTreeSet<IpNet>> {
+        self.parts
+            .iter()
+            .find(|part| part.name == name)?
+            .sources
+            .as_ref()
     }
 
     pub(crate) fn text(&self) -> String {

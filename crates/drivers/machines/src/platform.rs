@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use async_trait::async_trait;
+use ipnet::IpNet;
 use krake_driver::BackendError;
 use krake_model::Resources;
 use krake_workload::machines::Machine;
@@ -147,6 +148,23 @@ pub trait Platform: Send + Sync + 'static {
 
     /// Whether [`Platform::console`] works.
     fn has_console(&self) -> bool;
+
+    /// Whether it lets the machines of a namespace reach each other without their addresses in
+    /// [`crate::Part::sources`].
+    fn has_groups(&self) -> bool;
+
+    /// The networks from which the operator lets all machines be reached.
+    fn allowed_sources(&self) -> &[IpNet];
+
+    /// Why a guest could choose the address that the gateway dials, and what the operator can do.
+    fn why_guests_choose(&self) -> Option<&'static str> {
+        None
+    }
+
+    /// Removes what the backend has for other namespaces than these. It is called every few seconds.
+    async fn tidy(&self, _namespaces: &BTreeSet<String>) -> Result<(), BackendError> {
+        Ok(())
+    }
 
     /// An id of the project or the vCenter that no other one has. It is asked once.
     async fn identity(&self) -> Result<String, BackendError>;

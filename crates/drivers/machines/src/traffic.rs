@@ -45,6 +45,12 @@ impl Traffic for Machines {
                     .for_each(|copy| wire(copy, &mut wiring))
             })
             .await?;
+        // A guest that reports an address of the gateway would publish the gateway's own machine.
+        let own = self.tenancy.lock().gateway_sources.clone();
+        for addresses in wiring.endpoints.values_mut() {
+            addresses.retain(|at| !own.contains(&at.ip()));
+        }
+        wiring.checks.retain(|_, at| !own.contains(&at.ip()));
         Ok(wiring)
     }
 

@@ -7,6 +7,7 @@ mod cinder;
 mod client;
 mod clouds;
 mod errors;
+mod groups;
 mod native;
 mod offer;
 mod platform;
@@ -29,7 +30,7 @@ pub fn open(settings: &Settings, site: Site) -> Result<Machines, BackendError> {
     let client = client::Client::new(settings.clouds_file.clone(), settings.cloud.clone())
         .map_err(|why| BackendError::new(Code::Invalid, why))?;
     Ok(Machines::new(
-        platform::OpenStack::new(client, settings.clone()),
+        platform::OpenStack::new(client, settings.clone(), &site.prefix()),
         site,
     ))
 }

@@ -1,11 +1,13 @@
 //! [`OpenStack`]: one project as a platform for machines.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use ipnet::IpNet;
 use krake_driver::{BackendError, Code};
-use krake_machines::{Instance, Machine, Order, Platform, Room, Shape, Unit};
+use krake_machines::{Instance, Machine, Mark, Order, Platform, Room, Shape, Unit};
 use krake_model::Resources;
 use reqwest::Method;
 use serde_json::{Map, Value, json};
@@ -13,6 +15,7 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::client::{Client, Service};
+use crate::groups::Groups;
 use crate::offer::Offer;
 use crate::template::Template;
 use crate::units::Units;
@@ -28,15 +31,17 @@ pub(crate) struct OpenStack {
     client: Client,
     settings: Settings,
     units: Units,
+    groups: Groups,
     offer: Mutex<Option<(Arc<Offer>, Instant)>>,
 }
 
 impl OpenStack {
-    pub(crate) fn new(client: Client, settings: Settings) -> Self {
+    pub(crate) fn new(client: Client, settings: Settings, prefix: &str) -> Self {
         Self {
             client,
             settings,
             units: Units::default(),
+            groups: Groups::new(prefix),
             offer: Mutex::default(),
         }
     }
@@ -92,6 +97,18 @@ impl Platform for OpenStack {
 
     fn has_console(&self) -> bool {
         true
+    }
+
+    fn has_groups(&self) -> bool {
+        true
+    }
+
+    fn allowed_sources(&self) -> &[IpNet] {
+        &self.settings.allowed_sources
+    }
+
+    async fn tidy(&self, namespaces: &BTreeSet<String>) -> Result<(), BackendError> {
+        self.groups.tidy(&self.client, namespaces).await
     }
 
     async fn identity(&self) -> Result<String, BackendError> {
@@ -158,7 +175,20 @@ impl Platform for OpenStack {
     }
 
     async fn build(&self, unit: Option<&Unit>, order: &Order<'_>) -> Result<(), BackendError> {
-        stacks::build(&self.client, unit, order, &*self.offer().await?).await
+        let mut parts = Mark::read(order.mark)
+            .into_iter()
+            .flat_map(|mark| mark.parts);
+        let group = match parts.any(|part| part.sources.is_some()) {
+            true => Some(self.groups.provide(&self.client, order.namespace).await?),
+            false => None,
+        };
+        stacks::build(
+            &self.client,
+            unit,
+            (order, group.as_deref()),
+            &*self.offer().await?,
+        )
+        .await
     }
 
     async fn set_mark(&self, unit: &Unit, mark: &str) -> Result<(), BackendError> {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use ipnet::IpNet;
 use krake_model::ids::is_dns_label;
 
 /// The driver's keys of an entry of `[[backends]]`.
@@ -32,6 +33,9 @@ pub struct Settings {
     /// The namespaces whose applications may have a `HeatStack`.
     #[serde(default)]
     pub heat_stack_namespaces: Vec<String>,
+    /// Further networks that may reach the ports of machines in closed namespaces.
+    #[serde(default, deserialize_with = "krake_machines::networks")]
+    pub allowed_sources: Vec<IpNet>,
 }
 
 impl Settings {

@@ -293,12 +293,12 @@ async fn disks<'a>(
 pub(crate) async fn build(
     client: &Client,
     unit: Option<&Unit>,
-    order: &Order<'_>,
+    (order, group): (&Order<'_>, Option<&str>),
     offer: &Offer,
 ) -> Result<(), BackendError> {
     let quota = offer.quota(client).await;
     let body = |before: &Value, disks: &BTreeMap<&str, u64>| {
-        let mut body = Template::of(order, offer, quota, before, disks)?.body();
+        let mut body = Template::of((order, group), offer, quota, before, disks)?.body();
         body["tags"] = tags::encode(order.mark).into();
         body["environment"] = forbid_replacement(order.protected);
         Ok::<_, BackendError>(body)

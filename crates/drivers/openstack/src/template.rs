@@ -2,10 +2,11 @@
 //!
 //! A resource is named after its machine or manifest. All but servers have a suffix after `_`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use ipnet::IpNet;
 use krake_driver::BackendError;
-use krake_machines::{Machine, Order, Shape};
+use krake_machines::{Machine, Mark, Order, Shape};
 use serde_json::{Map, Value, json};
 
 use crate::cinder::Quota;
@@ -30,15 +31,16 @@ pub(crate) struct Template {
 
 impl Template {
     /// `before` has the resources of the stack's present template. `disks` has the machines that
-    /// are resized, with the GiB that their disks have now.
+    /// are resized, with the GiB that their disks have now. `group` is the security group of their
+    /// namespace, if some admit only certain sources.
     pub(crate) fn of(
-        order: &Order<'_>,
+        (order, group): (&Order<'_>, Option<&str>),
         offer: &Offer,
         mut quota: Option<Quota>,
         before: &Value,
         disks: &BTreeMap<&str, u64>,
     ) -> Result<Self, BackendError> {
-        let mut template = Self::default();
+        let (mut template, mark) = (Self::default(), Mark::read(order.mark));
         for machine in order.machines {
             match &machine.shape {
                 Shape::Stack {
@@ -46,7 +48,10 @@ impl Template {
                     parameters,
                 } => template.nest(machine, text, parameters)?,
                 Shape::Machine { image, user_data } => {
-                    template.add_shared(machine, user_data);
+                    let sources = mark
+                        .as_ref()
+                        .and_then(|mark| mark.sources_of(&machine.name));
+                    template.add_shared(machine, user_data, sources.zip(group));
                     for name in machine.instances() {
                         let is_protected = order.protected.contains(&name);
                         let stays = is_protected || !order.rebuild.contains(&name);
@@ -71,6 +76,15 @@ impl Template {
                                 *size = now.max(machine.disk.div_ceil(1 << 30)).into();
                             }
                         }
+                        // They belong to the port: Heat replaces a server whose own groups change.
+                        if let Some(groups) = own[1].pointer_mut("/properties/security_groups") {
+                            let firewall =
+                                json!({"get_resource": format!("{}_firewall", machine.name)});
+                            *groups = [firewall]
+                                .into_iter()
+                                .chain(group.map(Value::from))
+                                .collect();
+                        }
                         template.add_machine(machine, &name, own, offer, before);
                     }
                 }
@@ -79,10 +93,35 @@ impl Template {
         Ok(template)
     }
 
-    fn add_shared(&mut self, machine: &Machine, user_data: &str) {
+    /// `admitted` has the only networks that may reach the ports, and the group that may, too.
+    fn add_shared(
+        &mut self,
+        machine: &Machine,
+        user_data: &str,
+        admitted: Option<(&BTreeSet<IpNet>, &str)>,
+    ) {
+        let mut sources = Vec::from(["IPv4", "IPv6"].map(|family| json!({"ethertype": family})));
+        if let Some((networks, group)) = admitted {
+            for source in &mut sources {
+                (source["remote_mode"], source["remote_group_id"]) =
+                    ("remote_group_id".into(), group.into());
+            }
+            sources.extend(networks.iter().map(|network| {
+                let family = if network.addr().is_ipv4() {
+                    "IPv4"
+                } else {
+                    "IPv6"
+                };
+                json!({"ethertype": family, "remote_ip_prefix": network})
+            }));
+        }
         let rules = machine.ports.iter().flat_map(|port| {
-            let protocol = if port.is_udp { "udp" } else { "tcp" };
-            ["IPv4", "IPv6"].map(|family| json!({"ethertype": family, "protocol": protocol, "port_range_min": port.port, "port_range_max": port.port}))
+            sources.iter().cloned().map(|mut rule| {
+                rule["protocol"] = if port.is_udp { "udp" } else { "tcp" }.into();
+                (rule["port_range_min"], rule["port_range_max"]) =
+                    (port.port.into(), port.port.into());
+                rule
+            })
         });
         let firewall = json!({"type": "OS::Neutron::SecurityGroup", "properties": {"rules": Vec::from_iter(rules)}});
         self.resources
@@ -188,16 +227,12 @@ fn new_machine(part: &str, name: &str, choice: &Choice<'_>, offer: &Offer) -> [V
     } else {
         server["image"] = choice.image.id.as_str().into();
     }
-    // The security group belongs to the port: Heat replaces a server whose own groups change.
-    let port = json!({"type": "OS::Neutron::Port", "properties": {
-        "network": offer.network, "security_groups": [{"get_resource": format!("{part}_firewall")}]}});
+    let port = json!({"type": "OS::Neutron::Port", "properties": {"network": offer.network, "security_groups": []}});
     [json!({"type": SERVER, "properties": server}), port, volume]
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use super::*;
     use crate::offer::tests::{PLENTY, offer};
 
@@ -220,7 +255,7 @@ mod tests {
                 .into_iter()
                 .collect(),
         };
-        Template::of(&order, offer, PLENTY, before, disks)
+        Template::of((&order, None), offer, PLENTY, before, disks)
             .unwrap()
             .resources
             .into()
@@ -245,6 +280,21 @@ mod tests {
                 "metadata": {"krake.stack": {"get_param": "OS::stack_id"}, "krake.part": "db", "krake.name": "db-0"}}}});
         assert_eq!(resources(&with_all_keys(), &released), released);
         assert_eq!(resources(&offer(false), &Value::Null), released);
+    }
+
+    #[test]
+    fn a_closed_machine_admits_only_its_sources_and_its_group() {
+        let db = Machine::read(&krake_conformance::machine("db", 2, true)).unwrap();
+        let (mut template, sources) =
+            (Template::default(), ["10.0.0.9/32".parse().unwrap()].into());
+        template.add_shared(&db, "", Some((&sources, "g")));
+        let rules = crate::items(&template.resources["db_firewall"]["properties"]["rules"]).iter();
+        let sources = rules.map(|it| {
+            it["remote_group_id"]
+                .as_str()
+                .or(it["remote_ip_prefix"].as_str())
+        });
+        assert!(sources.eq(["g", "g", "10.0.0.9/32"].map(Some)));
     }
 
     #[test]

@@ -1,10 +1,11 @@
 //! What only OpenStack has.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use krake_conformance::{Bench as _, delete, drive, machine, ready, workload};
-use krake_driver::{Backend, Code, Workload};
+use krake_driver::{Backend, Code, Tenancy, Workload};
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -78,6 +79,51 @@ pub async fn floating_addresses(cloud: &Cloud) -> Result<()> {
     let log = axum::body::to_bytes(axum::body::Body::new(log.into_body()), 1 << 20).await?;
     ensure!(log.starts_with(b"FAKE CONSOLE"), "{log:?}");
     finish(cloud, driver, &app).await
+}
+
+/// A machine that exists gets its sources when its namespace is closed, and stays the same.
+pub async fn closing(cloud: &Cloud) -> Result<()> {
+    let driver = &*cloud.driver(false).await?;
+    let app = workload("closed", vec![machine("closed", 1, false)]);
+    ready(driver, &app).await?;
+    let server = cloud.server("closed").await?;
+    driver.note_tenancy(Arc::new(Tenancy {
+        closes: true,
+        gateway_sources: ["192.0.2.1".parse()?].into(),
+        ..Tenancy::default()
+    }));
+    ready(driver, &app).await?;
+    until(
+        "only the gateway and the namespace are admitted",
+        async || {
+            let groups = cloud.own("security_groups").await?;
+            let shared = groups
+                .iter()
+                .find(|it| text(&it["name"]).ends_with("namespace-default"));
+            let Some(shared) = shared.map(|group| &group["id"]) else {
+                return Ok(false);
+            };
+            let rules = groups
+                .iter()
+                .flat_map(|it| items(&it["security_group_rules"]));
+            let rules = Vec::from_iter(rules.filter(|rule| rule["direction"] == "ingress"));
+            let is_gateway = |rule: &&Value| rule["remote_ip_prefix"] == "192.0.2.1/32";
+            let ports = cloud.own("ports").await?;
+            Ok(rules.iter().any(is_gateway)
+                && rules
+                    .iter()
+                    .all(|it| is_gateway(it) || it["remote_group_id"] == *shared)
+                && items(&ports[0]["security_groups"]).contains(shared))
+        },
+    )
+    .await?;
+    ensure!(cloud.server("closed").await? == server);
+    delete(driver, &app).await?;
+    until("the group of the namespace is removed", async || {
+        driver.tidy().await?;
+        Ok(cloud.leftovers().await?.is_empty())
+    })
+    .await
 }
 
 /// Marks a stopped machine as failed by an operator's check, and then applies a new version.

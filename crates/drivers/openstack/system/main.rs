@@ -17,7 +17,7 @@ type Case = fn(&Cloud) -> LocalBoxFuture<'_, Result<()>>;
 
 /// With more cases at once, the drivers' lists leave the services no time for their work.
 const AT_ONCE: usize = 4;
-const CASES: [(&str, Case); 10] = [
+const CASES: [(&str, Case); 11] = [
     ("contract", |cloud| {
         krake_conformance::all(cloud).boxed_local()
     }),
@@ -31,6 +31,7 @@ const CASES: [(&str, Case); 10] = [
         features::a_failed_check_costs_no_data(cloud).boxed_local()
     }),
     ("volumes", |cloud| features::volumes(cloud).boxed_local()),
+    ("closing", |cloud| features::closing(cloud).boxed_local()),
     ("resize", |cloud| features::resize(cloud).boxed_local()),
     ("heat-stack", |cloud| {
         features::heat_stack(cloud).boxed_local()

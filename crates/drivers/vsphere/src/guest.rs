@@ -1,13 +1,19 @@
 //! The `extraConfig` of a machine: the data for cloud-init, its ports, and the driver's stamp.
 
+use std::collections::BTreeSet;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use ipnet::IpNet;
 use krake_machines::Port;
 
 use crate::xml::{Element, leaf, node};
 
 /// The property that holds a [`Stamp`].
 pub(crate) const STAMP: &str = r#"config.extraConfig["krake.stamp"]"#;
+
+/// Stands for all sources.
+const ANY: &str = "any";
 
 /// How a machine was configured. It is stored in the same step as the configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -16,6 +22,7 @@ pub(crate) struct Stamp {
     pub(crate) name: String,
     pub(crate) build: String,
     pub(crate) ports: String,
+    pub(crate) sources: String,
 }
 
 fn option(key: &str, value: &str) -> Element {
@@ -30,15 +37,30 @@ fn option(key: &str, value: &str) -> Element {
 }
 
 impl Stamp {
-    pub(crate) fn new(name: String, build: String, ports: &[Port]) -> Self {
+    pub(crate) fn new(
+        name: String,
+        build: String,
+        ports: &[Port],
+        sources: Option<&BTreeSet<IpNet>>,
+    ) -> Self {
+        // An empty value would remove the option.
+        let joined = |words: Vec<String>| {
+            if words.is_empty() {
+                "none".to_owned()
+            } else {
+                words.join(",")
+            }
+        };
         let ports = ports
             .iter()
             .map(|one| format!("{}/{}", if one.is_udp { "udp" } else { "tcp" }, one.port));
-        // An empty value would remove the option.
-        let ports = ports
-            .reduce(|all, one| format!("{all},{one}"))
-            .unwrap_or_else(|| "none".to_owned());
-        Self { name, build, ports }
+        let sources = sources.map(|all| joined(all.iter().map(IpNet::to_string).collect()));
+        Self {
+            name,
+            build,
+            ports: joined(ports.collect()),
+            sources: sources.unwrap_or_else(|| ANY.to_owned()),
+        }
     }
 
     pub(crate) fn read(text: &str) -> Option<Self> {
@@ -47,13 +69,20 @@ impl Stamp {
             name: words.next()?,
             build: words.next()?,
             ports: words.next()?,
+            sources: words.next().unwrap_or_else(|| ANY.to_owned()),
         })
     }
 
-    pub(crate) fn options(&self) -> [Element; 2] {
-        let Self { name, build, ports } = self;
+    pub(crate) fn options(&self) -> [Element; 3] {
+        let Self {
+            name,
+            build,
+            ports,
+            sources,
+        } = self;
         [
-            option("krake.stamp", &format!("{name} {build} {ports}")),
+            option("krake.stamp", &format!("{name} {build} {ports} {sources}")),
+            option("guestinfo.krake.sources", sources),
             option("guestinfo.krake.ports", ports),
         ]
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use ipnet::IpNet;
 use krake_driver::{BackendError, Code};
 use krake_machines::{Instance, Machine, Mark, Order, Platform, Room, Unit};
 use krake_model::Resources;
@@ -82,8 +83,10 @@ fn plan(
     let (Some(folder), Some(pool)) = (&objects.folder, &objects.pool) else {
         return Ok(steps);
     };
-    let mut outdated = Mark::read(order.mark)
-        .map(|mark| mark.outdated)
+    let mark = Mark::read(order.mark);
+    let mut outdated = mark
+        .as_ref()
+        .map(|mark| mark.outdated.clone())
         .unwrap_or_default();
     for (manifest, instance) in order
         .machines
@@ -96,6 +99,8 @@ fn plan(
                 .remove(&instance)
                 .unwrap_or_else(|| manifest.build()),
             &manifest.ports,
+            mark.as_ref()
+                .and_then(|mark| mark.sources_of(&manifest.name)),
         );
         let has_data = order.protected.contains(&instance);
         let step = match left.remove(&instance) {
@@ -310,6 +315,20 @@ impl Platform for Vsphere {
 
     fn has_console(&self) -> bool {
         false
+    }
+
+    fn has_groups(&self) -> bool {
+        false
+    }
+
+    fn allowed_sources(&self) -> &[IpNet] {
+        &self.vcenter.settings.allowed_sources
+    }
+
+    fn why_guests_choose(&self) -> Option<&'static str> {
+        self.vcenter.settings.subnets.is_empty().then_some(
+            "a guest could have the gateway dial any address; the site's operator has to set `subnets` to the networks of the machines, such as [\"10.20.0.0/24\"]",
+        )
     }
 
     async fn identity(&self) -> Result<String, BackendError> {

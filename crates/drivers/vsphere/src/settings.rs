@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use ipnet::IpNet;
 use krake_model::ids::is_dns_label;
 use krake_model::resources::parse_quantity;
 use reqwest::Url;
@@ -27,6 +28,13 @@ pub struct Settings {
     pub datastore: String,
     /// The inventory path of a port group that replaces the template's.
     pub network: Option<String>,
+    /// The networks in which machines get their addresses. A guest reports its address itself, so
+    /// closed namespaces need these.
+    #[serde(default, deserialize_with = "krake_machines::networks")]
+    pub subnets: Vec<IpNet>,
+    /// Further networks that may reach the ports of machines in closed namespaces.
+    #[serde(default, deserialize_with = "krake_machines::networks")]
+    pub allowed_sources: Vec<IpNet>,
     /// The inventory paths of templates, by the logical names of images.
     pub images: BTreeMap<String, String>,
     /// The virtual CPUs that the site offers. The default is the threads of all hosts.

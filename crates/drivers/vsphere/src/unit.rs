@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use ipnet::IpNet;
 use krake_driver::BackendError;
 use krake_machines::{Instance, Mark, Progress, State, Unit};
 
@@ -16,12 +17,14 @@ use crate::xml::{Element, Reference};
 pub(crate) const POWER: &str = "runtime.powerState";
 pub(crate) const CONNECTION: &str = "runtime.connectionState";
 pub(crate) const ADDRESS: &str = "guest.ipAddress";
+/// The adapters as the guest reports them. Its main address may be that of a container bridge.
+pub(crate) const ADAPTERS: &str = "guest.net";
 const CPU: &str = "config.hardware.numCPU";
 const MEMORY: &str = "config.hardware.memoryMB";
 const CREATED: &str = "config.createDate";
 /// The properties of a machine that [`Vm`] needs.
 pub(crate) const PROPERTIES: &[&str] = &[
-    "name", "parent", POWER, CONNECTION, ADDRESS, CPU, MEMORY, CREATED, STAMP,
+    "name", "parent", POWER, CONNECTION, ADDRESS, ADAPTERS, CPU, MEMORY, CREATED, STAMP,
 ];
 
 /// How long a machine may be inaccessible, orphaned or invalid before it counts as broken. An
@@ -30,8 +33,8 @@ const BROKEN_AFTER: Duration = Duration::from_secs(300);
 /// What helps against clones that get one address from DHCP.
 pub(crate) const OWN_ID: &str = "each machine needs its own /etc/machine-id, so run `cloud-init clean --machine-id` in the template";
 
-/// The names of the machines that report each address.
-pub(crate) type Addresses = BTreeMap<IpAddr, Vec<String>>;
+/// The names of the machines that report each address, and since when.
+pub(crate) type Addresses = BTreeMap<IpAddr, Vec<(String, Option<Instant>)>>;
 
 /// The name of an instance's machine. Other machines in the folder do not have its suffix.
 pub(crate) fn machine_name(unit: &str, instance: &str) -> String {
@@ -56,6 +59,10 @@ pub(crate) struct Vm {
     pub(crate) is_on: bool,
     lost: Option<Lost>,
     address: Option<IpAddr>,
+    /// When the read began that first showed this address.
+    pub(crate) since: Option<Instant>,
+    /// Whether its guest reports addresses, but none in the operator's subnets.
+    is_astray: bool,
     pub(crate) cpu: u64,
     pub(crate) memory: u64,
     created: Option<String>,
@@ -78,6 +85,7 @@ impl Vm {
             reference,
             properties,
         }: &Object,
+        subnets: &[IpNet],
     ) -> Self {
         let (is_on, connection) = (
             properties.text_of(POWER) == "poweredOn",
@@ -87,6 +95,20 @@ impl Vm {
             IpAddr::V4(address) => !address.is_link_local(),
             IpAddr::V6(address) => !address.is_unicast_link_local(),
         };
+        let adapters = properties.all(ADAPTERS).flat_map(|all| &all.children);
+        let others = adapters
+            .flat_map(|adapter| adapter.all("ipAddress"))
+            .map(|it| &*it.text);
+        let reported = [properties.text_of(ADDRESS)]
+            .into_iter()
+            .chain(others.filter(|_| !subnets.is_empty()));
+        let mut reported = reported
+            .filter_map(|text| text.parse().ok())
+            .filter(|it| is_on && is_usable(it))
+            .peekable();
+        let has_any = reported.peek().is_some();
+        let address =
+            reported.find(|ip| subnets.is_empty() || subnets.iter().any(|it| it.contains(ip)));
         let stamp = properties
             .child(STAMP)
             .and_then(|option| Stamp::read(option.text_of("value")));
@@ -98,11 +120,9 @@ impl Vm {
                 broken_at: (connection != "disconnected").then(|| Instant::now() + BROKEN_AFTER),
                 was_on: is_on,
             }),
-            address: properties
-                .text_of(ADDRESS)
-                .parse()
-                .ok()
-                .filter(|address| is_on && is_usable(address)),
+            address,
+            since: None,
+            is_astray: has_any && address.is_none(),
             cpu: properties.number(CPU).unwrap_or(0),
             memory: properties.number(MEMORY).unwrap_or(0) << 20,
             created: Some(properties.text_of(CREATED).to_owned()).filter(|time| !time.is_empty()),
@@ -141,11 +161,16 @@ impl Vm {
         self.address.filter(|_| self.lost.is_none())
     }
 
-    /// Its address, unless another machine reports it. Traffic could reach the wrong application.
+    /// Its address, unless another machine has reported it as long. So no guest can take the address
+    /// of another one, or cut its traffic.
     fn own_address(&self, all: &Addresses) -> Option<IpAddr> {
-        let own = usize::from(self.lost.is_none());
-        self.address
-            .filter(|address| all.get(address).map_or(0, Vec::len) <= own)
+        self.address.filter(|address| {
+            let holders = all.get(address).into_iter().flatten();
+            match self.lost {
+                Some(_) => holders.count() == 0,
+                None => holders.filter(|(_, since)| *since <= self.since).count() <= 1,
+            }
+        })
     }
 
     /// Its state, if the vCenter cannot manage it.
@@ -171,7 +196,9 @@ impl Vm {
         match (&self.stamp, wanted) {
             _ if self.is_being_cloned() || self.unseen().is_some() => Need::Nothing,
             (Some(own), Some(wanted)) if own.build == wanted.build => {
-                if own.ports == wanted.ports || self.lost.is_some() {
+                if (&own.ports, &own.sources) == (&wanted.ports, &wanted.sources)
+                    || self.lost.is_some()
+                {
                     Need::Nothing
                 } else {
                     Need::Ports
@@ -234,7 +261,7 @@ fn attribute(folder: &Element, places: &Places) -> String {
 pub(crate) fn group(
     objects: &[Object],
     places: &Places,
-    prefix: &str,
+    (prefix, subnets): (&str, &[IpNet]),
 ) -> BTreeMap<String, Objects> {
     let (mut units, mut folders) = (BTreeMap::<String, Objects>::new(), BTreeMap::new());
     for Object {
@@ -269,7 +296,8 @@ pub(crate) fn group(
         } else if kind == "VirtualMachine"
             && let Some(instance) = own.strip_suffix(&machine_name(name, ""))
         {
-            unit.machines.insert(instance.to_owned(), Vm::read(object));
+            unit.machines
+                .insert(instance.to_owned(), Vm::read(object, subnets));
         }
     }
     for unit in units
@@ -285,13 +313,17 @@ pub(crate) fn group(
 
 impl Objects {
     /// Keeps what an earlier read has seen, and this one could not.
-    pub(crate) fn remember(&mut self, before: &Self) {
+    pub(crate) fn remember(&mut self, before: &Self, begun: Instant) {
         if self.is_mark_damaged && self.folder == before.folder && before.mark.is_some() {
             self.mark.clone_from(&before.mark);
         }
         for (instance, vm) in &mut self.machines {
+            vm.since = Some(begun);
             if let Some(before) = before.machines.get(instance) {
                 vm.remember(before);
+                if before.address == vm.address {
+                    vm.since = before.since;
+                }
             }
         }
     }
@@ -313,6 +345,7 @@ impl Objects {
                     machine_name(name, &instance),
                     mark.build_of(part, &instance).to_owned(),
                     &part.ports,
+                    part.sources.as_ref(),
                 );
                 wanted.insert(instance, stamp);
             }
@@ -341,6 +374,11 @@ impl Objects {
                     why: format!(
                         "shares its address with another machine, and gets no traffic: {OWN_ID}"
                     ),
+                },
+                None if vm.is_astray => State::Impaired {
+                    is_on: true,
+                    why: "reports no address in the site's `subnets`, and gets no traffic"
+                        .to_owned(),
                 },
                 None if vm.is_on => State::Running,
                 None if work.running.contains(instance) => State::Changing,
@@ -380,10 +418,27 @@ mod tests {
     use crate::xml::{leaf, node};
 
     fn vm(properties: &[(&str, &str)]) -> Vm {
-        Vm::read(&Object {
+        let object = Object {
             reference: Reference::new("VirtualMachine", "vm-1"),
             properties: node("", properties.iter().map(|(name, text)| leaf(name, text))),
-        })
+        };
+        Vm::read(&object, &["10.0.0.0/24".parse().unwrap()])
+    }
+
+    #[test]
+    fn only_an_address_in_the_subnets_counts_and_its_earlier_holder_keeps_it() {
+        let at = |address| vm(&[(POWER, "poweredOn"), (ADDRESS, address)]);
+        for foreign in ["127.0.0.1", "172.17.0.1", "10.0.1.1"] {
+            assert!(at(foreign).address.is_none() && at(foreign).is_astray);
+        }
+        let (first, mut second) = (at("10.0.0.1"), at("10.0.0.1"));
+        second.since = Some(Instant::now());
+        let holders = vec![("a".into(), first.since), ("b".into(), second.since)];
+        let all = [(first.address.unwrap(), holders)].into();
+        assert_eq!(
+            (first.own_address(&all), second.own_address(&all)),
+            (first.address, None)
+        );
     }
 
     #[test]
@@ -401,7 +456,7 @@ mod tests {
         assert_eq!((lost.need(None, false), lost.cpu), (Need::Nothing, 2));
         let address = lost.own_address(&Addresses::new()).unwrap();
         assert_eq!(
-            lost.own_address(&[(address, vec!["other".into()])].into()),
+            lost.own_address(&[(address, vec![("other".into(), None)])].into()),
             None
         );
     }

@@ -35,7 +35,7 @@ impl Record {
             if objects.folder.is_none() {
                 self.work.failed.clear();
             }
-            objects.remember(&self.objects);
+            objects.remember(&self.objects, begun);
             (self.objects, self.read_at) = (objects, Some(begun));
         }
     }
@@ -48,7 +48,7 @@ fn addresses(records: &BTreeMap<String, Record>) -> Addresses {
             if let Some(address) = vm.reported_address() {
                 all.entry(address)
                     .or_default()
-                    .push(machine_name(name, instance));
+                    .push((machine_name(name, instance), vm.since));
             }
         }
     }
@@ -57,7 +57,7 @@ fn addresses(records: &BTreeMap<String, Record>) -> Addresses {
 
 pub(crate) struct VCenter {
     pub(crate) client: Client,
-    settings: Settings,
+    pub(crate) settings: Settings,
     pub(crate) prefix: String,
     places: Mutex<Option<(Instant, Arc<Places>)>>,
     pub(crate) records: Mutex<BTreeMap<String, Record>>,
@@ -126,7 +126,11 @@ impl VCenter {
             from(&places.folder, vec![folders]),
             from(&places.pool, vec![pools]),
         ]);
-        let mut found = unit::group(&self.client.retrieve(spec).await?, &places, &self.prefix);
+        let mut found = unit::group(
+            &self.client.retrieve(spec).await?,
+            &places,
+            (&self.prefix, &self.settings.subnets),
+        );
         let mut records = self.records.lock();
         for (name, record) in records.iter_mut() {
             record.store(begun, found.remove(name).unwrap_or_default());
@@ -165,7 +169,7 @@ impl VCenter {
             ];
             found = self.client.retrieve(spec.concat()).await?;
         }
-        let objects = unit::group(&found, &places, name)
+        let objects = unit::group(&found, &places, (name, &self.settings.subnets))
             .remove(name)
             .unwrap_or_default();
         Ok(self.with(name, |record| {
@@ -179,7 +183,8 @@ impl VCenter {
         let (records, mut problems) = (self.records.lock(), Vec::new());
         for (address, machines) in addresses(&records) {
             if machines.len() > 1 {
-                let machines = machines.join(", ");
+                let machines =
+                    Vec::from_iter(machines.into_iter().map(|(name, _)| name)).join(", ");
                 problems.push(format!(
                     "the machines {machines} share the address {address}: {OWN_ID}"
                 ));

@@ -13,7 +13,7 @@ use krake_driver::{BackendError, Code};
 use crate::collector::{Object, along, from};
 use crate::mark::PIECE;
 use crate::soap::{Fault, Result};
-use crate::unit::{ADDRESS, CONNECTION, POWER};
+use crate::unit::{ADAPTERS, ADDRESS, CONNECTION, POWER};
 use crate::vcenter::{VCenter, of_units, to_units};
 use crate::xml::{Element, Reference, leaf, node};
 
@@ -124,6 +124,7 @@ async fn watch(
         POWER,
         CONNECTION,
         ADDRESS,
+        ADAPTERS,
         "config.changeVersion",
     ]);
     spec.push(from(

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use krake_conformance::{delete, drive, machine, ready, workload};
-use krake_driver::{Backend, Observed, Phase, Workload};
+use krake_driver::{Backend, Observed, Phase, Tenancy, Workload};
 use serde_json::{Value, json};
 
 use crate::simulator::Simulator;
@@ -89,18 +89,28 @@ async fn a_task_that_meets_a_lost_host_sends_no_application_elsewhere() -> Resul
 }
 
 #[tokio::test]
-async fn machines_that_share_an_address_get_no_traffic() -> Result<()> {
+async fn a_machine_that_reports_the_address_of_another_gets_no_traffic() -> Result<()> {
     let simulator = Simulator::start().await?;
     let (driver, apps) = (&*simulator.open(|_| ())?, [app("a"), app("b")]);
     for app in &apps {
         ready(driver, app).await?;
     }
-    simulator.act("machine?guest.ipAddress=127.77.9.1").await?;
-    for app in &apps {
-        let seen = until_it_says(driver, app, "cloud-init clean --machine-id").await?;
-        assert_eq!(seen.ready, 0);
-    }
-    assert_eq!(endpoints(driver).await?, 0);
+    simulator
+        .act("machine?name=a&guest.ipAddress=127.77.9.1")
+        .await?;
+    until(async || {
+        let all = driver.wiring().await?.endpoints;
+        Ok(all
+            .values()
+            .flatten()
+            .any(|at| at.ip().to_string() == "127.77.9.1"))
+    })
+    .await?;
+    simulator
+        .act("machine?name=b&guest.ipAddress=127.77.9.1")
+        .await?;
+    let seen = until_it_says(driver, &apps[1], "cloud-init clean --machine-id").await?;
+    assert_eq!((seen.ready, endpoints(driver).await?), (0, 1));
     let problems = driver.problems().await;
     assert!(
         matches!(&problems[..], [one] if ["a-0-", "b-0-", "127.77.9.1"].iter().all(|word| one.contains(word))),
@@ -252,5 +262,34 @@ async fn machines_with_data_are_resized_one_by_one_or_keep_their_size() -> Resul
         assert_eq!(found, json!([2, 2_u64 << 30, "poweredOn"]));
     }
     assert_eq!(inventory["requests"]["CloneVM_Task"], 2);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_closed_machine_admits_only_its_sources_and_stops_in_a_suspension() -> Result<()> {
+    let (simulator, mut app) = (Simulator::start().await?, app("web"));
+    let driver = &*simulator.open(|_| ())?;
+    let tenancy = Tenancy {
+        closes: true,
+        gateway_sources: ["192.0.2.1".parse()?].into(),
+        ..Tenancy::default()
+    };
+    driver.note_tenancy(Arc::new(tenancy.clone()));
+    app.components[0]["spec"]["allowFrom"] = json!(["203.0.113.0/24"]);
+    ready(driver, &app).await?;
+    let inventory = simulator.inventory().await?;
+    let sources = inventory["machines"][0]["guestinfo.krake.sources"].to_string();
+    assert!(sources.contains("192.0.2.1/32,203.0.113.0/24"), "{sources}");
+
+    let suspended = ["default".to_owned()].into();
+    driver.note_tenancy(Arc::new(Tenancy {
+        suspended,
+        ..tenancy.clone()
+    }));
+    driver.confine().await?;
+    until(async || Ok(endpoints(driver).await? == 0)).await?;
+    driver.note_tenancy(Arc::new(tenancy));
+    ready(driver, &app).await?;
+    assert_eq!(destroyed(&simulator).await?, 0);
     Ok(())
 }

@@ -188,6 +188,7 @@ impl Inner {
                         uid: *uid,
                         job: pod.job.clone(),
                         requests: pod.requests,
+                        assumed: pod.assumed,
                         devices: pod.devices.clone(),
                         models: pod.models.clone(),
                         from: pod.from,

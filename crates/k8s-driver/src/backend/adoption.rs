@@ -9,8 +9,8 @@ use async_trait::async_trait;
 use futures::future::{BoxFuture, FutureExt as _};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use krake_driver::{Adoption, BackendError, Code, Contents, Release, Workload, admit_namespace};
-use krake_model::Viewed as _;
 use krake_model::keys::{ADOPTED, LEDGER_LABEL, NAMESPACE_LABEL, UID_LABEL};
+use krake_model::{Timestamp, Viewed as _};
 use krake_workload::digest;
 use krake_workload::shipped::origin;
 use kube::ResourceExt as _;
@@ -39,6 +39,8 @@ pub(super) struct Adopted {
     runs: BTreeSet<String>,
     /// The names of Helm's releases. Their Secrets in the cluster are outdated from now on.
     pub(super) releases: BTreeSet<String>,
+    /// When it was adopted. It stays open until the site's operator closes it after that.
+    pub(super) at: Timestamp,
 }
 
 /// What was noted on a namespace, if it is adopted.
@@ -141,11 +143,10 @@ impl Inner {
     }
 
     /// The kinds in namespaces, each in one version, as `apiVersion` and kind.
-    async fn kinds_to_read(
+    pub(super) async fn kinds_to_read(
         &self,
         preferred: &[String],
     ) -> Result<Vec<(String, String)>, BackendError> {
-        self.cluster.look_again();
         let mut all = self.cluster.kinds().await?;
         all.sort_by_key(|name| preferred.contains(name));
         let mut chosen = BTreeMap::new();
@@ -277,6 +278,7 @@ impl Adoption for KubernetesBackend {
             pod_security: found.labels().get(POD_SECURITY_LABEL).cloned(),
             ..Contents::default()
         };
+        inner.cluster.look_again();
         let kinds = inner.kinds_to_read(preferred).await?;
         let reads: Vec<BoxFuture<'_, _>> = kinds
             .iter()
@@ -303,7 +305,10 @@ impl Adoption for KubernetesBackend {
             .map(|one| inner.try_to_take(workload, one).map(obstacle).boxed())
             .collect();
         let tried: Vec<_> = stream::iter(tries).buffered(AT_ONCE).try_collect().await?;
-        let rights = self.rights.refusals(&workload.components, &[]);
+        let rights = self
+            .rights
+            .under(inner.confinement.tenancy().is_strict, false);
+        let rights = rights.refusals(&workload.components, &[]);
         let rights = rights.into_values();
         Ok(tried.into_iter().flatten().chain(rights).collect())
     }
@@ -320,6 +325,7 @@ impl Adoption for KubernetesBackend {
         let note = Adopted {
             runs: objects.iter().filter_map(run).collect(),
             releases: releases.map(str::to_owned).collect(),
+            at: crate::meter::now(),
         };
         let mut metadata = json!({"labels": {NAMESPACE_LABEL: namespace},
             "annotations": {ADOPTED: json!(note).to_string()}});
@@ -327,6 +333,7 @@ impl Adoption for KubernetesBackend {
             metadata["labels"][key] = own.into();
         }
         let api = inner.core("Namespace", None).await?;
+        inner.namespaces.lock().remove(namespace);
         merge(&api, namespace, &json!({"metadata": metadata})).await
     }
 

@@ -101,6 +101,7 @@ impl Inner {
             tolerated: parking_lot::Mutex::default(),
             namespaces: parking_lot::Mutex::default(),
             places: parking_lot::Mutex::default(),
+            confinement: super::confinement::Confinement::default(),
             empty_since: parking_lot::Mutex::default(),
             created: parking_lot::Mutex::default(),
             loaded: tokio::sync::OnceCell::new(),
@@ -136,6 +137,7 @@ impl Inner {
         *next.answered.lock() = self.answers();
         *next.jobs.keeps.lock() = self.jobs.keeps.lock().clone();
         next.goes_on().await?;
+        *next.confinement.tenancy.lock() = self.confinement.tenancy();
         Ok(next)
     }
 

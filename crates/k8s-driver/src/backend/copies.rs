@@ -398,8 +398,8 @@ impl KubernetesBackend {
                 return inner.probe(workload).await.or(Ok(()));
             }
         }
-        self.admit_objects(inner, workload).await?;
         inner.find_place_of(workload).await?;
+        self.admit_objects(inner, workload).await?;
         self.admit_roles(inner, workload, may_lack_rights).await?;
         let probed = inner.probe(workload).await;
         probed.map_err(|error| plain::blamed(plain::named_in(&error, workload), error))
@@ -438,6 +438,8 @@ impl KubernetesBackend {
             let admitted = inner.admit_kind(&object, namespaced);
             let admitted = admitted.and_then(|()| inner.admit_uses(workload, manifest));
             admitted.map_err(|error| plain::blamed(Some(manifest), error))?;
+            let confined = inner.admit_confined(workload, manifest).await;
+            confined.map_err(|error| plain::blamed(Some(manifest), error))?;
             let checked = inner.check_custom_kind(manifest, &mut usable).await;
             checked.map_err(|error| plain::blamed(Some(manifest), error))?;
         }

@@ -100,7 +100,18 @@ impl KubernetesBackend {
         &self,
         workload: &'a Workload,
     ) -> Result<Cow<'a, Workload>, BackendError> {
-        kubevirt::rendered(workload, &self.images)
+        kubevirt::rendered(workload, &self.images, || {
+            let inner = self.inner();
+            let (tenancy, place) = (inner.confinement.tenancy(), inner.place_of(workload));
+            let gateway = tenancy.gateway_sources.iter().copied().map(Into::into);
+            kubevirt::Sources {
+                is_closed: inner.confinement.is_closed(&workload.app.namespace, &place),
+                networks: gateway
+                    .chain(inner.config.reachable.machines_from.clone())
+                    .collect(),
+                gateway_namespace: inner.gateway_namespace(&tenancy),
+            }
+        })
     }
 
     /// The same for other applications. One that cannot be rendered has no machines here.

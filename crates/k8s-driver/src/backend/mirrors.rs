@@ -39,8 +39,8 @@ const NAME_TIME: Duration = Duration::from_secs(30);
 /// How often the mirrors are read from the cluster, to find those that another client has removed.
 const LIST_INTERVAL: Duration = Duration::from_secs(60);
 
-const SERVICE: (&str, &str) = ("v1", "Service");
-const SLICE: (&str, &str) = ("discovery.k8s.io/v1", "EndpointSlice");
+pub(super) const SERVICE: (&str, &str) = ("v1", "Service");
+pub(super) const SLICE: (&str, &str) = ("discovery.k8s.io/v1", "EndpointSlice");
 /// The end of the name of a mirror's EndpointSlice.
 const SLICE_SUFFIX: &str = "-krake";
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use krake_driver::{BackendError, Code};
-use krake_model::keys::{LEDGER_LABEL, NAMESPACE_LABEL, SEAL_LABEL, UID_LABEL};
+use krake_model::keys::{CLOSING_LABEL, LEDGER_LABEL, NAMESPACE_LABEL, SEAL_LABEL, UID_LABEL};
 use krake_model::{AppKey, Viewed as _};
 use kube::ResourceExt as _;
 use kube::api::{DynamicObject, ListParams, Patch, PatchParams};
@@ -21,28 +21,10 @@ use crate::ledger::POD_SECURITY_LABEL;
 /// How long a namespace must have been without an application before the driver removes it. Removal
 /// takes Kubernetes seconds, and a new application would have to wait for it.
 const NAMESPACE_GRACE: Duration = Duration::from_secs(10);
-/// Kinds of objects that keep a namespace from being removed. An operator may have created them, or
-/// Kubernetes may have left them there.
-const BELONGINGS: [(&str, &str); 16] = [
-    ("v1", "PersistentVolumeClaim"),
-    ("v1", "Secret"),
-    ("v1", "ConfigMap"),
-    ("v1", "ResourceQuota"),
-    ("v1", "LimitRange"),
-    ("networking.k8s.io/v1", "NetworkPolicy"),
-    ("rbac.authorization.k8s.io/v1", "RoleBinding"),
-    ("apps/v1", "Deployment"),
-    ("apps/v1", "StatefulSet"),
-    ("apps/v1", "DaemonSet"),
-    ("batch/v1", "CronJob"),
-    ("batch/v1", "Job"),
-    ("v1", "Service"),
-    ("networking.k8s.io/v1", "Ingress"),
-    // A snapshot may be the only backup of a volume that no longer exists.
-    ("snapshot.storage.k8s.io/v1", "VolumeSnapshot"),
-    // A pod on a dead worker, for example. The namespace could not be removed with it.
-    ("v1", "Pod"),
-];
+/// Kinds that keep no namespace from being removed. Pods and controllers leave them behind.
+const LEFT_BEHIND: [&str; 3] = ["Endpoints", "EndpointSlice", "Lease"];
+/// The service accounts that Kubernetes and OpenShift create in every namespace.
+const ACCOUNTS: [&str; 3] = ["default", "builder", "deployer"];
 /// Objects that clusters create in every namespace (Kubernetes, OpenShift, Istio), by the beginning
 /// of their names.
 const OF_CLUSTER: [&str; 10] = [
@@ -90,60 +72,50 @@ impl Inner {
         app: &AppKey,
     ) -> Result<(), BackendError> {
         if self.namespaces.lock().contains(name) {
-            return Ok(());
+            return self.settle_place(name).await;
         }
-        let (resource, _) = self.cluster.resource("v1", "Namespace").await?;
-        let api = self.api(&resource, None);
         let what = format!("namespace `{name}`");
-        let level = self.config.pod_security.name();
-        let mut object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {
-            "name": name,
-            "labels": {NAMESPACE_LABEL: app.namespace, POD_SECURITY_LABEL: level,
-                MANAGED_BY.0: MANAGED_BY.1}}});
         let mut found = self.read_namespace(name).await?;
-        // Sites that share a cluster tell their namespaces apart by these labels. The first stays.
-        for (key, own) in self.marks() {
-            let first = found.as_ref().and_then(|found| found.labels().get(key));
-            object["metadata"]["labels"][key] = first.unwrap_or(&own).as_str().into();
-        }
-        let (params, patch) = (PatchParams::apply(MANAGER), Patch::Apply(&object));
         let is_new = found.is_none();
-        if is_new
-            && let Err(error) = call(&what, api.patch(name, &params.clone().force(), &patch)).await
-        {
+        if is_new && let Err(error) = self.label_namespace(name, &app.namespace, None, true).await {
             let requested = match self.projects_after(error) {
                 Ok(_) => self.request_project(name, &app.namespace).await,
                 Err(error) => Err(error),
             };
             found = Some(requested.map_err(|error| self.fall_back(name, &app.namespace, error))?);
         }
-        match found {
+        match &found {
             Some(found) if found.metadata.deletion_timestamp.is_some() => {
                 return Err(BackendError::new(
                     Code::Busy,
-                    format!("{what} is still being removed{}", why_it_stays(&found)),
+                    format!("{what} is still being removed{}", why_it_stays(found)),
                 ));
             }
             Some(found) => {
-                if created_for(&found) != Some(&app.namespace) {
+                if created_for(found) != Some(&app.namespace) {
                     return Err(foreign(name, &app.namespace));
                 }
                 let is = found.labels().get(POD_SECURITY_LABEL);
-                if adopted(&found).is_none() && is.is_none_or(|is| is != level) {
-                    // On a conflict, the site's operator has set another level, which stays.
-                    match call_unless(409, &what, api.patch(name, &params, &patch)).await {
+                if adopted(found).is_none()
+                    && is.is_none_or(|is| is != self.config.pod_security.name())
+                {
+                    match self
+                        .label_namespace(name, &app.namespace, Some(found), false)
+                        .await
+                    {
                         // Applications there keep running as before.
                         Err(error) if error.code == Code::Forbidden => {
                             warn!(name, %error, "`pod_security` could not be applied to a namespace");
                         }
-                        set => {
-                            set?;
-                        }
+                        set => set?,
                     }
                 }
             }
             None => {}
         }
+        self.confinement
+            .note_place(name, &app.namespace, found.as_ref());
+        self.settle_place(name).await?;
         if is_new {
             self.wait_for_account(name).await;
         }
@@ -153,6 +125,38 @@ impl Inner {
         }
         self.namespaces.lock().insert(name.to_owned());
         Ok(())
+    }
+
+    /// Creates the place of the federation's namespace `of`, or gives it the site's labels. Unless
+    /// `is_forced`, another Pod Security level stays that the site's operator has set.
+    pub(super) async fn label_namespace(
+        &self,
+        name: &str,
+        of: &str,
+        found: Option<&DynamicObject>,
+        is_forced: bool,
+    ) -> Result<(), BackendError> {
+        let mut object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {
+            "name": name,
+            "labels": {NAMESPACE_LABEL: of, POD_SECURITY_LABEL: self.config.pod_security.name(),
+                MANAGED_BY.0: MANAGED_BY.1}}});
+        // Sites that share a cluster tell their namespaces apart by these labels. The first stays.
+        for (key, own) in self.marks() {
+            let first = found.and_then(|found| found.labels().get(key));
+            object["metadata"]["labels"][key] = first.unwrap_or(&own).as_str().into();
+        }
+        let params = PatchParams {
+            force: is_forced,
+            ..PatchParams::apply(MANAGER)
+        };
+        let (api, what) = (
+            self.core("Namespace", None).await?,
+            format!("namespace `{name}`"),
+        );
+        let patch = Patch::Apply(&object);
+        call_unless(409, &what, api.patch(name, &params, &patch))
+            .await
+            .map(drop)
     }
 
     /// Waits until a new namespace has its service account. Without it, Kubernetes refuses the
@@ -179,22 +183,25 @@ impl Inner {
     /// Examples are volume claims, which Kubernetes keeps when a StatefulSet is deleted, and
     /// objects that the site's operator created.
     async fn belonging(&self, namespace: &DynamicObject) -> Result<Option<String>, BackendError> {
-        for (api_version, kind) in BELONGINGS {
-            let (resource, _) = match self.cluster.resource(api_version, kind).await {
-                Err(error) if error.code == Code::Unsupported => continue,
-                found => found?,
-            };
+        let others = format!("!{UID_LABEL},!{SEAL_LABEL},!{CLOSING_LABEL}");
+        for (api_version, kind) in &self.kinds_to_read(&[]).await? {
+            if LEFT_BEHIND.contains(&kind.as_str()) || !self.cluster.is_stored(api_version, kind) {
+                continue;
+            }
+            let (resource, _) = self.cluster.resource(api_version, kind).await?;
             let api = self.api(&resource, namespace.metadata.name.as_deref());
-            let params = ListParams::default().labels(&format!("!{UID_LABEL},!{SEAL_LABEL}"));
-            let list = call(
-                "looking at what is in a namespace",
-                api.list_metadata(&params),
-            )
-            .await?;
+            let params = ListParams::default().labels(&others);
+            let list = match call(&resource.plural, api.list_metadata(&params)).await {
+                Err(error) if !error.code.is_temporary() => {
+                    return Ok(Some(format!("any {kind}, which the node cannot list")));
+                }
+                list => list?,
+            };
             let mut items = list.items.into_iter();
             let found = items.find(|one| {
                 let name = one.metadata.name.as_deref().unwrap_or_default();
-                !OF_CLUSTER.iter().any(|begin| name.starts_with(begin))
+                !(kind == "ServiceAccount" && ACCOUNTS.contains(&name))
+                    && !OF_CLUSTER.iter().any(|begin| name.starts_with(begin))
                     && !is_of_template(namespace, kind, &one.metadata)
             });
             if let Some(found) = found {
@@ -272,6 +279,7 @@ impl Inner {
                 continue;
             }
             self.remove_namespace(&name).await?;
+            self.confinement.forget_place(&name);
             self.places.lock().forget(&name);
             info!(name, "an empty namespace was removed");
         }

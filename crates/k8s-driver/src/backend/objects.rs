@@ -14,6 +14,7 @@ use super::jobs::continuing::Continuation;
 use super::{Inner, MANAGER};
 use crate::cluster::{call, write};
 use crate::ledger::{Ledger, ObjectRef};
+use crate::movers::policies::POLICY;
 use crate::readiness;
 
 /// A part of the message with which an apply is refused if a list has several items with one name.
@@ -48,6 +49,7 @@ impl Inner {
             })?;
         self.admit_kind(&object, namespaced)?;
         self.admit_uses(workload, manifest)?;
+        self.admit_confined(workload, manifest).await?;
         let api = self.api(&resource, namespaced.then_some(namespace));
         let what = object.to_string();
         let ended = (object.clone(), digest(manifest));
@@ -127,9 +129,10 @@ impl Inner {
                 .finish((&api, &object), &json!(applied), self.marks())
                 .await?;
         }
-        let applied = serde_json::to_value(&applied).unwrap_or_default();
-        let fingerprint = fingerprint(&applied);
-        Ok(Some((object, fingerprint)))
+        if object.kind == POLICY.1 {
+            self.settle_after_policy(namespace).await?;
+        }
+        Ok(Some((object, fingerprint(&json!(applied)))))
     }
 
     /// Creates or replaces an object as a whole. A list in it has two items with one name, such as

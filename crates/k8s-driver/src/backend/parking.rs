@@ -11,7 +11,6 @@ use krake_driver::{BackendError, Workload};
 use krake_model::keys::STOPPED;
 use krake_model::{AppUid, Timestamp, Viewed as _};
 use krake_workload::jobs::JobKind;
-use krake_workload::moving::Moving;
 use kube::api::ListParams;
 use serde::Deserialize as _;
 use serde_json::Value;
@@ -97,21 +96,16 @@ impl Inner {
         Ok(())
     }
 
-    /// The objects that a move may have stopped, also before this process began.
+    /// The objects that a move or a suspension may have stopped, also before this process began.
     fn stopped(&self, workload: &Workload, place: &str, mut all: Vec<ObjectRef>) -> Vec<ObjectRef> {
-        let moving = Moving::of(&workload.components);
         let parking = self.parking.lock().get(&workload.uid).cloned();
         all.retain(|object| {
-            let title = object.title();
-            let is_singleton =
-                moving.singletons.contains(&title) || moving.cron_jobs.contains(&title);
             parking.iter().any(|parking| parking.contains_key(object))
                 || self.is_behind(workload.uid, object)
-                || is_singleton
-                    && match self.cache.get(workload.uid, object, place) {
-                        Some(live) => live.view().has(STOPPED),
-                        None => !self.cache.is_synced(&object.api_version, &object.kind),
-                    }
+                || match self.cache.get(workload.uid, object, place) {
+                    Some(live) => live.view().has(STOPPED),
+                    None => !self.cache.is_synced(&object.api_version, &object.kind),
+                }
         });
         all
     }

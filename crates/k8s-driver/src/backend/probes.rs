@@ -15,7 +15,7 @@ use kube::api::{DynamicObject, ListParams, Patch, PatchParams, PostParams};
 use serde_json::{Map, Value, json};
 use tracing::debug;
 
-use super::{AT_ONCE, Inner, MANAGER};
+use super::{AT_ONCE, Inner, MANAGER, PodSecurity};
 use crate::cluster::call;
 use crate::ledger::POD_SECURITY_LABEL;
 use crate::openshift::{self, NO_CONSTRAINT};
@@ -168,7 +168,7 @@ impl Inner {
                 return Ok(());
             }
             let at = match self
-                .probing_place(&namespace)
+                .probing_place(&workload.app.namespace, &namespace)
                 .await
                 .map_err(|error| self.projects_after(error))
             {
@@ -213,19 +213,27 @@ impl Inner {
 
     /// The namespace for probes: that of the application, or one for this purpose while the
     /// application's does not exist. It has no objects.
-    async fn probing_place(&self, namespace: &str) -> Result<String, BackendError> {
-        if self.namespaces.lock().contains(namespace) {
+    async fn probing_place(&self, of: &str, namespace: &str) -> Result<String, BackendError> {
+        let exists = self.namespaces.lock().contains(namespace)
+            || (self.read_namespace(namespace).await?)
+                .is_some_and(|found| found.metadata.deletion_timestamp.is_none());
+        if exists {
             return Ok(namespace.to_owned());
         }
+        let (own, wish) = (self.config.pod_security, self.confinement.pod_security(of));
+        self.probes_namespace(own.max(wish.unwrap_or(own))).await
+    }
+
+    /// The namespace for probes that has this level.
+    pub(super) async fn probes_namespace(
+        &self,
+        level: PodSecurity,
+    ) -> Result<String, BackendError> {
         let (api, what) = (
             self.core("Namespace", None).await?,
             "looking for a namespace",
         );
-        let found = self.read_namespace(namespace).await?;
-        if found.is_some_and(|found| found.metadata.deletion_timestamp.is_none()) {
-            return Ok(namespace.to_owned());
-        }
-        let level = self.config.pod_security.name();
+        let level = level.name();
         let name = format!("probes-for-krake-{level}");
         if self.read_namespace(&name).await?.is_none() {
             let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name,

@@ -108,6 +108,7 @@ impl Inner {
     pub(super) async fn give_back(&self, name: &str) -> Result<(), BackendError> {
         let found = self.read_namespace(name).await?;
         if let Some(found) = found.filter(|found| created_for(found).is_some()) {
+            self.unconfine(name).await?;
             let mut patch = json!({"metadata": {"annotations": {ADOPTED: null}}});
             let (key, krake) = MANAGED_BY;
             if found.labels().get(key).is_some_and(|by| by == krake) {
@@ -121,6 +122,7 @@ impl Inner {
         }
         self.namespaces.lock().remove(name);
         self.places.lock().forget(name);
+        self.confinement.forget_place(name);
         Ok(())
     }
 

@@ -17,6 +17,10 @@ impl Inner {
                     "allowed_priority_classes",
                     &self.config.allowed_priority_classes,
                 ),
+                Field::DeviceClass => (
+                    "allowed_device_classes",
+                    &self.config.allowed_device_classes,
+                ),
             };
             let is_allowed = allowed.iter().any(|it| it == "*" || it == one.value);
             (!is_allowed).then(|| (one.to_string(), key))
@@ -31,8 +35,12 @@ impl Inner {
     ) -> Result<(), BackendError> {
         let new = (self.unallowed(manifest)).find(|(one, _)| !workload.earlier_uses.contains(one));
         new.map_or(Ok(()), |(one, key)| {
+            let advice = match key {
+                "allowed_device_classes" => "no limit counts; request a resource such as `nvidia.com/gpu`",
+                _ => "affects other namespaces; remove that",
+            };
             let why = format!(
-                "this site does not admit {one}, which affects other namespaces; remove that, or ask the site's operator to add it to `{key}`"
+                "this site does not admit {one}, which {advice}, or ask the site's operator to add it to `{key}`"
             );
             Err(BackendError::new(Code::Forbidden, why))
         })

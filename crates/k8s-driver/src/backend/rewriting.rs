@@ -6,7 +6,9 @@ use k8s_openapi::ByteString;
 use krake_driver::{BackendError, Code, Workload};
 use krake_model::Viewed as _;
 use krake_model::keys::SOURCE;
-use krake_model::keys::{APP_ANNOTATION, MIRROR_LABEL, SCHEDULE, STEP, UID_LABEL};
+use krake_model::keys::{
+    APP_ANNOTATION, CLOSING_LABEL, EGRESS, MIRROR_LABEL, SCHEDULE, STEP, UID_LABEL,
+};
 use krake_workload::custom::is_optional;
 use krake_workload::data::CLAIM;
 use krake_workload::jobs::has_end;
@@ -85,6 +87,9 @@ impl Inner {
             labels.remove(UID_LABEL);
         }
         self.divert(&object, namespace, &mut manifest);
+        self.yield_hosts(&workload.app.namespace, &mut manifest);
+        self.narrow((&workload.app.namespace, namespace), &mut manifest)
+            .await?;
         self.lower_priorities(workload, &mut manifest, api, namespace)
             .await?;
         Ok(manifest)
@@ -208,7 +213,11 @@ fn drop_server_fields(manifest: &mut Value) {
         metadata.retain(|key, _| !METADATA.contains(&key.as_str()));
         if let Some(Value::Object(annotations)) = metadata.get_mut("annotations") {
             // An object that was exported from a site may have that site's notes.
-            annotations.retain(|key, _| ![SCHEDULE, STEP].contains(&key.as_str()));
+            annotations.retain(|key, _| ![EGRESS, SCHEDULE, STEP].contains(&key.as_str()));
+        }
+        if let Some(Value::Object(labels)) = metadata.get_mut("labels") {
+            // A policy with this label would pass for the site's own, which is not narrowed.
+            labels.remove(CLOSING_LABEL);
         }
     }
     let is_service = manifest["apiVersion"] == "v1" && manifest["kind"] == "Service";

@@ -17,7 +17,7 @@ use super::instances::labelled;
 use super::{Inner, KubernetesBackend, plain};
 use crate::cluster::call;
 use crate::ledger::{Ledger, ObjectRef};
-use crate::rights::{Refusals, is_about_rights, role_of};
+use crate::rights::{Refusals, RightsPolicy, is_about_rights, role_of};
 
 /// The most applications that the findings of a backend name.
 pub(super) const NAMED_MAX: usize = 50;
@@ -47,6 +47,15 @@ fn refuse<'a>(mut refusals: impl Iterator<Item = &'a String>) -> Result<(), Back
 }
 
 impl KubernetesBackend {
+    /// The policy for the federation's namespace `of` in the cluster's namespace `place`.
+    pub(super) fn rights_in(&self, inner: &Inner, of: &str, place: &str) -> RightsPolicy {
+        let confinement = &inner.confinement;
+        (self.rights).under(
+            confinement.tenancy().is_strict,
+            confinement.is_closed(of, place),
+        )
+    }
+
     /// Returns the Roles and bindings that a workload has to run without.
     ///
     /// # Errors
@@ -60,8 +69,9 @@ impl KubernetesBackend {
     ) -> Result<Refusals, BackendError> {
         let chart = Chart::of(&workload.components);
         let others = inner.roles_of_others(workload).await?;
-        let refusals = self.rights.refusals(chart.all(), &others);
-        if refusals.is_empty() || plain::is_plain(workload) {
+        let rights = self.rights_in(inner, &workload.app.namespace, &inner.place_of(workload));
+        let refusals = rights.refusals(chart.all(), &others);
+        if refusals.is_empty() {
             return Ok(refusals);
         }
         match inner.ledger_of(workload.uid).await? {
@@ -69,9 +79,11 @@ impl KubernetesBackend {
             None => refuse(refusals.values())?,
             // This version was admitted under an earlier policy.
             Some(ledger) if ledger.epoch == workload.epoch => {}
+            // Each plain object stands alone.
+            Some(_) if plain::is_plain(workload) => {}
             Some(ledger) => {
                 let found = inner.read_roles(&ledger).await?;
-                let before = self.rights.refusals(found.values(), &others);
+                let before = rights.refusals(found.values(), &others);
                 let is_new = |object: &ObjectRef| {
                     !ledger.objects.iter().any(|one| one.is(object))
                         || found.contains_key(object) && !before.contains_key(object)
@@ -88,13 +100,9 @@ impl KubernetesBackend {
         let inner = self.inner();
         let known = inner.known.lock();
         let finding = |ledger: &Ledger| {
-            let objects = ledger.objects.iter().filter(|one| is_about_rights(one));
-            let found = objects.filter_map(|object| {
-                let found = inner.cache.find(ledger.uid, object, &ledger.namespace)?;
-                Some(with_kind(object, Value::clone(&found)))
-            });
-            let refusals = self.rights.refusals(&Vec::from_iter(found), &[]);
             let (app, namespace) = (&ledger.app, &ledger.namespace);
+            let rights = self.rights_in(&inner, &app.namespace, namespace);
+            let refusals = rights.refusals(&inner.cached_roles(ledger), &[]);
             let why = refusals.values().next()?;
             Some(format!(
                 "{app} keeps running with permissions that a new application would not get: {why}. Ask its user to remove that, delete it in namespace `{namespace}`, or allow it"
@@ -111,6 +119,19 @@ impl KubernetesBackend {
 }
 
 impl Inner {
+    /// The Roles and bindings of an application, as the watches show them.
+    pub(super) fn cached_roles(&self, ledger: &Ledger) -> Vec<Value> {
+        let objects = ledger
+            .objects
+            .iter()
+            .filter(|object| is_about_rights(object));
+        let found = objects.filter_map(|object| {
+            let found = self.cache.find(ledger.uid, object, &ledger.namespace)?;
+            Some(with_kind(object, Value::clone(&found)))
+        });
+        found.collect()
+    }
+
     /// The Roles beside a workload that its bindings name. Without the right to read them, none is
     /// known.
     async fn roles_of_others(&self, workload: &Workload) -> Result<Vec<Value>, BackendError> {
@@ -158,10 +179,14 @@ impl Inner {
     /// The warning for an application that lacks a refused object.
     pub(super) fn lacking(&self, ledger: &Ledger) -> Option<Warning> {
         let withheld = self.withheld.lock();
-        let (_, why) = withheld.get(&ledger.uid)?.iter().find(|(object, _)| {
+        let lacking = withheld.get(&ledger.uid)?.iter().filter(|(object, _)| {
             let found = self.cache.find(ledger.uid, object, &ledger.namespace);
             found.is_none() && !self.cache.is_listing(&object.api_version, &object.kind)
-        })?;
-        Some(Warning::new(WarningKind::RoleRefused, &advised(why)))
+        });
+        let (objects, whys): (_, Vec<_>) = lacking.map(|(it, why)| (it.title(), why)).unzip();
+        Some(Warning {
+            objects,
+            ..Warning::new(WarningKind::RoleRefused, &advised(whys.first()?))
+        })
     }
 }

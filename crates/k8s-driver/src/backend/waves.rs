@@ -6,8 +6,8 @@ use serde_json::Value;
 
 use super::objects::DEFINITION;
 
-/// Sorts components into the order in which they are applied: definitions, then what pods mount and
-/// run as, then the rest.
+/// Sorts components into the order in which they are applied: definitions, then what pods mount, run
+/// as and are limited by, then the rest.
 pub(super) fn waves<'a>(components: &[&'a Value]) -> Vec<Vec<&'a Value>> {
     let rank = |manifest: &Value| match manifest.get("kind").and_then(Value::as_str) {
         Some(DEFINITION) => 0,
@@ -16,6 +16,7 @@ pub(super) fn waves<'a>(components: &[&'a Value]) -> Vec<Vec<&'a Value>> {
             | "ConfigMap"
             | "Secret"
             | "PersistentVolumeClaim"
+            | "NetworkPolicy"
             | "Role"
             | "RoleBinding"
             | "ResourceQuota"

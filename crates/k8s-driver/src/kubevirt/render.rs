@@ -1,15 +1,18 @@
 //! Replaces each machine among the manifests by objects of Kubernetes and KubeVirt.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
+use ipnet::IpNet;
 use krake_driver::{BackendError, Code, Workload};
 use krake_model::AppUid;
 use krake_model::keys::{
-    BUILD, CONTENT_ANNOTATION, DATA_ANNOTATION, MACHINE_LABEL, UID_LABEL, UNCHECKED_ANNOTATION,
+    BUILD, CONTENT_ANNOTATION, DATA_ANNOTATION, MACHINE_LABEL, NAMESPACE_LABEL, OFFER_TO,
+    UID_LABEL, UNCHECKED_ANNOTATION,
 };
 use krake_workload::data::CLAIM;
 use krake_workload::machines::{MACHINE, Machine, Port, Shape, checked_port, is_machine};
-use krake_workload::title;
+use krake_workload::{offers, title};
 use serde_json::{Value, json};
 
 use super::{Images, SOURCE, VERSION};
@@ -19,6 +22,16 @@ const CDI: &str = "cdi.kubevirt.io";
 /// The user data of a machine without any. With it, cloud-init still sets the host name.
 const NO_USER_DATA: &str = "#cloud-config\n";
 
+/// Who may reach the ports of a namespace's machines at a site.
+#[derive(Debug, Default)]
+pub(crate) struct Sources {
+    pub(crate) is_closed: bool,
+    /// Those of the gateway, and those that the operator allows.
+    pub(crate) networks: Vec<IpNet>,
+    /// The namespace of the gateway, if that is a pod.
+    pub(crate) gateway_namespace: Option<String>,
+}
+
 /// The workload with its machines rendered. Only their objects have the annotations of machines.
 ///
 /// # Errors
@@ -26,6 +39,7 @@ const NO_USER_DATA: &str = "#cloud-config\n";
 pub(crate) fn rendered<'a>(
     workload: &'a Workload,
     images: &Images,
+    sources: impl FnOnce() -> Sources,
 ) -> Result<Cow<'a, Workload>, BackendError> {
     let marks = [
         BUILD,
@@ -44,7 +58,7 @@ pub(crate) fn rendered<'a>(
     {
         return Ok(Cow::Borrowed(workload));
     }
-    let mut plain = workload.clone();
+    let (mut plain, sources) = (workload.clone(), sources());
     plain.components.retain(|manifest| !is_machine(manifest));
     for manifest in &mut plain.components {
         if let Some(Value::Object(annotations)) = manifest.pointer_mut("/metadata/annotations") {
@@ -75,7 +89,8 @@ pub(crate) fn rendered<'a>(
             );
             return Err(refused(Code::Unsupported, &why));
         };
-        for object in objects(&machine, workload, image, user_data) {
+        let callers = offers::namespaces(manifest).unwrap_or_default();
+        for object in objects(&machine, workload, (image, user_data), (&sources, &callers)) {
             let own = ObjectRef::of(&object);
             if plain
                 .components
@@ -103,7 +118,13 @@ const fn protocol(port: &Port) -> &'static str {
     if port.is_udp { "UDP" } else { "TCP" }
 }
 
-fn objects(machine: &Machine, workload: &Workload, image: &str, user_data: &str) -> Vec<Value> {
+/// `callers` are the namespaces to which the machine is offered.
+fn objects(
+    machine: &Machine,
+    workload: &Workload,
+    (image, user_data): (&str, &str),
+    (sources, callers): (&Sources, &BTreeSet<String>),
+) -> Vec<Value> {
     let name = &machine.name;
     let user_data = if user_data.is_empty() {
         NO_USER_DATA
@@ -113,9 +134,9 @@ fn objects(machine: &Machine, workload: &Workload, image: &str, user_data: &str)
     let mut objects = vec![
         json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": format!("{name}-user-data")},
             "stringData": {"userdata": user_data}}),
-        firewall(machine, workload.is_sealed),
+        firewall(machine, workload.is_sealed, sources, callers),
     ];
-    objects.extend((!machine.ports.is_empty()).then(|| service(machine)));
+    objects.extend((!machine.ports.is_empty()).then(|| service(machine, callers)));
     if machine.keeps_disk {
         objects.push(
             json!({"apiVersion": format!("{CDI}/v1beta1"), "kind": SOURCE,
@@ -130,13 +151,28 @@ fn objects(machine: &Machine, workload: &Workload, image: &str, user_data: &str)
     objects
 }
 
-fn firewall(machine: &Machine, is_sealed: bool) -> Value {
+fn firewall(
+    machine: &Machine,
+    is_sealed: bool,
+    sources: &Sources,
+    callers: &BTreeSet<String>,
+) -> Value {
     let port = |port: &Port| json!({"port": port.port, "protocol": protocol(port)});
     let mut spec = json!({"podSelector": {"matchLabels": {MACHINE_LABEL: machine.name}}, "policyTypes": ["Ingress"]});
     // A rule without ports would open all of them.
     if !machine.ports.is_empty() {
         spec["ingress"] = json!([{"ports": Vec::from_iter(machine.ports.iter().map(port))}]);
-        if is_sealed {
+        if sources.is_closed || !machine.allow_from.is_empty() {
+            let namespace = |key: &str, name: &String| json!({"namespaceSelector": {"matchLabels": {key: name}}});
+            let gateway = sources.gateway_namespace.iter();
+            let networks = sources.networks.iter().chain(&machine.allow_from);
+            spec["ingress"][0]["from"] = [json!({"podSelector": {}})]
+                .into_iter()
+                .chain(gateway.map(|name| namespace("kubernetes.io/metadata.name", name)))
+                .chain(callers.iter().map(|name| namespace(NAMESPACE_LABEL, name)))
+                .chain(networks.map(|network| json!({"ipBlock": {"cidr": network}})))
+                .collect();
+        } else if is_sealed {
             spec["ingress"][0]["from"] = crate::sealed_peers();
         }
     }
@@ -144,10 +180,15 @@ fn firewall(machine: &Machine, is_sealed: bool) -> Value {
         "metadata": {"name": format!("{}-ports", machine.name)}, "spec": spec})
 }
 
-fn service(machine: &Machine) -> Value {
+fn service(machine: &Machine, callers: &BTreeSet<String>) -> Value {
     let port =
         |port: &Port| json!({"name": port.name, "port": port.port, "protocol": protocol(port)});
-    json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": machine.name},
+    let mut metadata = json!({"name": machine.name});
+    if !callers.is_empty() {
+        metadata["annotations"] =
+            json!({OFFER_TO: Vec::from_iter(callers.iter().cloned()).join(",")});
+    }
+    json!({"apiVersion": "v1", "kind": "Service", "metadata": metadata,
         "spec": {"selector": {MACHINE_LABEL: machine.name}, "ports": Vec::from_iter(machine.ports.iter().map(port))}})
 }
 
@@ -213,9 +254,11 @@ mod tests {
 
     fn render(components: Vec<Value>) -> Result<Vec<Value>, BackendError> {
         let images = Images::from([("debian-12".to_owned(), "disks/debian:12".to_owned())]);
-        Ok(rendered(&workload("app", components), &images)?
-            .into_owned()
-            .components)
+        Ok(
+            rendered(&workload("app", components), &images, Sources::default)?
+                .into_owned()
+                .components,
+        )
     }
 
     #[test]
@@ -223,7 +266,24 @@ mod tests {
         let db = Machine::read(&machine("db", 2, true)).unwrap();
         let rule =
             json!({"ports": [{"port": 5432, "protocol": "TCP"}], "from": crate::sealed_peers()});
-        assert_eq!(firewall(&db, true)["spec"]["ingress"], json!([rule]));
+        let policy = firewall(&db, true, &Sources::default(), &BTreeSet::new());
+        assert_eq!(policy["spec"]["ingress"], json!([rule]));
+    }
+
+    #[test]
+    fn a_machine_of_a_closed_namespace_admits_only_the_sources_that_are_named() {
+        let mut db = machine("db", 2, true);
+        db["spec"]["allowFrom"] = json!(["203.0.113.7"]);
+        let sources = Sources {
+            is_closed: true,
+            networks: vec!["10.0.0.9/32".parse().unwrap()],
+            gateway_namespace: None,
+        };
+        let callers = ["shop".to_owned()].into();
+        let policy = firewall(&Machine::read(&db).unwrap(), false, &sources, &callers);
+        let from = json!([{"podSelector": {}}, {"namespaceSelector": {"matchLabels": {NAMESPACE_LABEL: "shop"}}},
+            {"ipBlock": {"cidr": "10.0.0.9/32"}}, {"ipBlock": {"cidr": "203.0.113.7/32"}}]);
+        assert_eq!(policy["spec"]["ingress"][0]["from"], from);
     }
 
     #[test]

@@ -87,7 +87,7 @@ mod tests {
     fn released(keep: bool) -> Value {
         let images = Images::from([("debian-12".to_owned(), "disks/debian:12".to_owned())]);
         let app = workload("app", vec![machine("db", 1, keep)]);
-        rendered(&app, &images)
+        rendered(&app, &images, Default::default)
             .unwrap()
             .components
             .last()

@@ -148,6 +148,7 @@ fn an_operator_allows_exactly_what_it_names() {
         level: PodRights::Strict,
         rights: vec![right("* configmaps"), right("patch namespaces")],
         cluster_roles: vec!["monitoring".to_owned()],
+        ..RightsPolicy::default()
     };
     let admits = |manifest: Value| policy.refusals([&manifest], &[]).is_empty();
     let rights = [

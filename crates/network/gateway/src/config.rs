@@ -438,6 +438,8 @@ impl Config {
             tcp_ports: self.tcp.as_ref().map(|range| range.ports.clone()),
             dns: self.public(&self.dns, told),
             pods: pods.map(|own| self.pods_advertise.unwrap_or(own)),
+            pod_ports: self.pods.as_ref().map(|range| range.ports.clone()),
+            sources: own_addresses(),
             ingress: BTreeMap::from_iter(
                 ingress
                     .into_iter()
@@ -446,6 +448,17 @@ impl Config {
         }
     }
 }
+
+/// The addresses of this machine that others see, at most [`SOURCES_MAX`].
+fn own_addresses() -> BTreeSet<IpAddr> {
+    let all = if_addrs::get_if_addrs().unwrap_or_default().into_iter();
+    let all = all.filter(|it| !it.is_loopback() && !it.is_link_local());
+    let sorted = BTreeSet::from_iter(all.map(|it| it.ip()));
+    sorted.into_iter().take(SOURCES_MAX).collect()
+}
+
+/// The most addresses of its own that a gateway announces. Each is a rule at every machine.
+const SOURCES_MAX: usize = 16;
 
 /// The addresses of a host, IPv4 first. They are sorted, because resolvers rotate their answers.
 ///

@@ -45,6 +45,7 @@ causes! {
     Forbidden: "forbidden", "forbidden", 403, "the client may not connect to this";
     Limit: "limit", "limit", 503, "the application has too many connections at this gateway";
     RemoteLimit: "remote_limit", "unavailable", 503, "the gateway at the application's site takes no more connections for it";
+    Suspended: "suspended", "unavailable", 503, "the application is suspended";
     NoReadyPod: "no_ready_pod", "unavailable", 503, "no copy of the application has a ready pod";
     PodRefused: "pod_refused", "unavailable", 503, "a ready pod has refused the connection";
     PodUnreachable: "pod_unreachable", "unavailable", 503, "a ready pod cannot be reached";

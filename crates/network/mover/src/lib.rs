@@ -28,6 +28,7 @@ mod server;
 mod shared;
 #[cfg(test)]
 mod tests;
+pub mod trial;
 mod volume;
 mod wire;
 

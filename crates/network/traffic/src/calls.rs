@@ -135,6 +135,28 @@ impl Directory {
         services.any(|service| service.offer_to.contains(caller))
     }
 
+    /// The calls of a namespace's applications at the backend `at` to Services that are not offered
+    /// to it. They end when it is closed there.
+    pub fn unoffered_calls(&self, namespace: &str, at: &str) -> Vec<String> {
+        let mut all = Vec::new();
+        let apps = self.namespaces.get(namespace).into_iter();
+        for (name, app) in apps.flat_map(|apps| apps.iter()) {
+            let calls = app.copy_at(at).into_iter().flat_map(|copy| &copy.calls);
+            for wanted in wanted(calls).filter(|it| self.callee(namespace, it).is_none()) {
+                let mut others = self.apps_of(wanted.namespace);
+                let exists = others.any(|it| it.offered.service(wanted.service).is_some());
+                if exists || wanted.names.iter().any(|name| !name.is_doubtful) {
+                    let ((subject, service, other), key) =
+                        (wanted.shown(), AppKey::new(namespace, name));
+                    all.push(format!(
+                        "{key}: {subject} calls {service}.{other}, which is not offered to it"
+                    ));
+                }
+            }
+        }
+        all
+    }
+
     /// The applications of a namespace.
     pub fn apps_of(&self, namespace: &str) -> impl Iterator<Item = &App> {
         let apps = self.namespaces.get(namespace).into_iter();

@@ -2,6 +2,7 @@
 //!
 //! Applications are in different shards, so each claim is a record of the meta group. `host/NAME`
 //! belongs to a namespace, and `port/NUMBER` to a port of a Service, such as `default/db:5432`.
+//! A host that needs a [proof](crate::proofs) has a claim only from before that rule.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,7 +40,7 @@ pub struct Differences {
 impl Directory {
     /// The reason why a namespace cannot have a host name, if there is one.
     pub fn refusal(&self, namespace: &str, host: &str) -> Option<String> {
-        let holder = self.claims.get(&of_host(host));
+        let holder = self.holder(host);
         for zone in self.zones() {
             let below = host
                 .strip_suffix(&zone)
@@ -57,7 +58,14 @@ impl Directory {
             }
         }
         holder.is_some_and(|holder| holder != namespace).then(|| {
-            format!("{host} belongs to another namespace, until no application there exposes it")
+            let until = match self.needs_proof(host) {
+                true => format!(
+                    "this one proves it: {}",
+                    self.how_to_prove((namespace, "NAME"), host)
+                ),
+                false => "no application there exposes it".to_owned(),
+            };
+            format!("{host} belongs to another namespace, until {until}")
         })
     }
 
@@ -69,7 +77,9 @@ impl Directory {
             .iter()
             .filter(|(other, _)| *other != namespace);
         let mut apps = others.flat_map(|(_, apps)| apps.values());
-        let is_named = !self.claims.contains_key(&of_host(host)) && apps.any(|app| app.rules(host));
+        // The sites remove such rules after a proof.
+        let is_free = self.holder(host).is_none() && !self.needs_proof(host);
+        let is_named = is_free && apps.any(|app| app.rules(host));
         let named = || {
             is_named.then(|| {
                 format!(
@@ -177,20 +187,17 @@ impl Directory {
             // it has, and gets no others.
             let running = &app.offered.entrances;
             let kept = running.iter().flat_map(|entrance| &entrance.hosts);
-            let kept = kept.filter(|host| self.claims.contains_key(&of_host(host)));
-            for host in app.wished().flat_map(|one| &one.hosts).chain(kept) {
-                need(of_host(host), &key.namespace);
-            }
-            // An entry keeps its names and its port between an uninstall and the next install.
-            for entry in &app.awaited {
-                for claim in entry
-                    .hosts
-                    .iter()
-                    .map(|host| of_host(host))
-                    .filter(|one| self.claims.contains_key(one))
-                {
-                    need(claim, &key.namespace);
+            let is_claimed = |host: &&String| self.claims.contains_key(&of_host(host));
+            let kept = kept.chain(&app.entry_hosts).filter(is_claimed);
+            let wished = app.wished().flat_map(|one| &one.hosts);
+            let wished = wished.filter(|host| is_claimed(host) || !self.needs_proof(host));
+            for host in wished.chain(kept) {
+                if !self.tenants.proofs.contains_key(host) {
+                    need(of_host(host), &key.namespace);
                 }
+            }
+            // An entry keeps its port between an uninstall and the next install.
+            for entry in &app.awaited {
                 let service = entry
                     .service
                     .as_ref()

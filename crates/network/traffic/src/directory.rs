@@ -10,7 +10,7 @@ use krake_model::traffic::Expose;
 use krake_model::{AppKey, AppUid, ApplicationSpec, Timestamp};
 use krake_spec::constraint::{self, Constraint};
 use krake_spec::definitions::Definitions;
-use krake_spec::expose::{Entrance, entrances, entrances_anywhere};
+use krake_spec::expose::{Entrance, entrances, entrances_anywhere, hosts_of_entries};
 use krake_workload::hosts;
 use krake_workload::possible::Content;
 
@@ -19,6 +19,7 @@ use crate::duty::Duty;
 use crate::offering::{Offering, Version};
 use crate::routes::{Announcement, Destination, Sealed, Several};
 use crate::serving;
+use crate::tenants::Tenants;
 
 /// The name of the gateway of a backend, which is also its label in the zone.
 pub fn gateway_name(site: &str, backend: &str) -> String {
@@ -93,6 +94,8 @@ pub struct App {
     overridden: Vec<Entrance>,
     /// The entries of `spec.expose` whose Service is not installed now.
     pub(crate) awaited: Vec<Expose>,
+    /// The hosts of all entries of `spec.expose`, also of those that wait for their object.
+    pub(crate) entry_hosts: BTreeSet<String>,
     /// Why entries of `spec.expose` do not fit the plain objects that are installed now.
     pub(crate) unfit: Vec<String>,
     /// The hosts that the objects of its spec name at any site.
@@ -151,6 +154,7 @@ impl App {
             created,
             added,
             awaited: spec.expose.iter().filter(is_awaited).cloned().collect(),
+            entry_hosts: hosts_of_entries(spec).collect(),
             offered: Arc::clone(&newest),
             newest,
             running: Vec::new(),
@@ -337,6 +341,8 @@ pub struct Directory {
     pub claims: Arc<BTreeMap<String, String>>,
     /// The gateways that sealed namespaces trust.
     pub sealed: Arc<Sealed>,
+    /// The settings and proofs of the namespaces.
+    pub tenants: Arc<Tenants>,
 }
 
 impl Directory {

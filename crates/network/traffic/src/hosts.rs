@@ -15,7 +15,7 @@ impl Directory {
         }
         let (prefix, zones) = (of_host(""), self.zones());
         let held = (self.claims.keys()).filter_map(|key| key.strip_prefix(&prefix));
-        let all = held.chain(zones.iter().map(String::as_str));
+        let all = held.chain((zones.iter().chain(self.tenants.proofs.keys())).map(String::as_str));
         let mut included = all.filter(|one| wildcards_over(one).any(|over| over == host));
         let why = included.find_map(|one| self.refusal(namespace, one))?;
         Some(format!("{written} includes a name that is taken: {why}"))

@@ -125,7 +125,7 @@ impl Directory {
             one.protocol == Protocol::Http && one.https != Some(false) && !passes_tls(&one.name)
         });
         wanting.find_map(|entrance| {
-let is_asked = entrance.redirect || entrance.https == Some(true);
+let is_asked = entrance.redirect == Some(true) || entrance.https == Some(true);
 let zones = self.zones().into_iter().filter(|_| is_asked);
 let given = zones.map(|zone| format!("{}.{namespace}.{zone}", entrance.name));
 let mut hosts = entrance.hosts.iter().filter(|_| is_asked || is_on).cloned().chain(given);
@@ -145,14 +145,14 @@ Some(format!("no gateway has a certificate for {host} yet, so HTTPS fails: an op
         for one in hosts.iter().filter(|one| one.port.is_ok()) {
             let (host, entrance) = (&one.host, one.entrance);
             if !one.wants_https() {
-                if entrance.redirect && !one.has_tls {
+                if entrance.redirect == Some(true) && !one.has_tls {
                     problems.push(format!(
                         "{host} redirects to https://, but has `https: false` and no `tls` entry"
                     ));
                 }
                 continue;
             }
-            if !(is_on || entrance.redirect || entrance.https == Some(true)) {
+            if !(is_on || entrance.redirect == Some(true) || entrance.https == Some(true)) {
                 continue;
             }
             let (having, lacking): (Vec<_>, Vec<_>) =

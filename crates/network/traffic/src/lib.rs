@@ -15,11 +15,13 @@ pub mod https;
 mod namespace;
 mod offering;
 mod pod_names;
+pub mod proofs;
 mod reach;
 pub mod routes;
 mod served;
 mod serving;
 mod site;
+mod tenants;
 #[cfg(test)]
 mod tests;
 pub mod usage;
@@ -28,3 +30,4 @@ pub use directory::{App, Directory, Gateway, Located, gateway_name};
 pub use duty::{Duty, state_of};
 pub use offering::{Offering, Records, Version};
 pub use reach::{Finding, Reach, Tie};
+pub use tenants::Tenants;

@@ -10,8 +10,9 @@ use krake_model::traffic::Protocol;
 use krake_spec::expose::Entrance;
 use krake_workload::services::{Policy, Service};
 
-use crate::claims::{of_host, service_port};
+use crate::claims::service_port;
 use crate::directory::{App, Apps, Directory};
+use crate::proofs::is_local;
 use crate::routes::{Destination, Way};
 
 /// A Service with its application.
@@ -106,6 +107,8 @@ pub(crate) struct Published<'a> {
     pub(crate) port: Result<Option<u16>, String>,
     /// Whether a `tls` entry has the host, which then takes its HTTPS.
     pub(crate) has_tls: bool,
+    /// Whether it only waits for its proof.
+    pub(crate) is_unproven: bool,
 }
 
 impl Published<'_> {
@@ -128,12 +131,14 @@ impl Published<'_> {
         to
     }
 
-    /// Its way to the destination of this id.
-    pub(crate) fn way(&self, port: Option<u16>, to: String) -> Way {
+    /// Its way to the destination of this id. `may_redirect` says whether the gateway has its
+    /// certificate, and redirects by default.
+    pub(crate) fn way(&self, port: Option<u16>, to: String, may_redirect: bool) -> Way {
+        let usually = may_redirect && self.wants_https() && !is_local(&self.host);
         let has_aliases = self.is_given && self.entrance.https != Some(false);
         Way {
             https: self.wants_https(),
-            redirect: self.entrance.redirect,
+            redirect: self.entrance.redirect.unwrap_or(usually),
             aliases: Vec::from_iter(self.entrance.hosts.iter().filter(|_| has_aliases).cloned()),
             ..Way::new(self.entrance.protocol, port, to)
         }
@@ -162,6 +167,7 @@ pub(crate) fn offers(apps: &Apps) -> BTreeMap<&str, Vec<Offer<'_>>> {
     let policies: Vec<&Policy> = apps
         .values()
         .flat_map(|app| &app.offered.policies)
+        .filter(|policy| !policy.admits_all_alike)
         .collect();
     let mut all = BTreeMap::<&str, Vec<Offer<'_>>>::new();
     for (name, app) in apps {
@@ -226,16 +232,23 @@ pub(crate) fn published<'a>(
         let given = zones
             .iter()
             .map(|zone| format!("{}.{namespace}.{zone}", entrance.name));
-        let given = given.map(|host| (host, None));
-        let own = entrance.hosts.iter().map(|host| {
-            let is_claimed = directory.claims.contains_key(&of_host(host));
-            let waits = || (!is_claimed).then(|| format!("{host} is not reserved yet"));
-            (
-                host.clone(),
-                directory.refusal(namespace, host).or_else(waits),
-            )
-        });
-        for (host, refusal) in given.chain(own) {
+        let own = entrance.hosts.iter().map(|host| (host.clone(), true));
+        for (host, is_own) in given.map(|host| (host, false)).chain(own) {
+            let is_free = is_own && directory.holder(&host).is_none();
+            let is_unproven = is_free && directory.needs_proof(&host);
+            let refusal = match is_own
+                .then(|| directory.refusal(namespace, &host))
+                .flatten()
+            {
+                None if is_unproven => {
+                    let advice = directory.how_to_prove((namespace, &entrance.name), &host);
+                    Some(format!(
+                        "{host} is served as soon as it is proven: {advice}"
+                    ))
+                }
+                None if is_free => Some(format!("{host} is not reserved yet")),
+                refusal => refusal,
+            };
             let holder = service_port(namespace, &entrance.name, entrance.port.unwrap_or(0));
             // The claim to a port does not tell two Services of one name apart.
             let contested = match entrance.protocol {
@@ -263,6 +276,7 @@ pub(crate) fn published<'a>(
                 host,
                 port,
                 has_tls: false,
+                is_unproven,
             });
         }
     }

@@ -315,12 +315,24 @@ impl Directory {
             stopped.push(format!("it runs at {at}, which has no working gateway"));
         }
         problems.extend(app.unfit.iter().cloned());
-        for Published { host, port, .. } in hosts {
+        let mut unproven = Vec::new();
+        for Published {
+            host,
+            port,
+            is_unproven,
+            ..
+        } in hosts
+        {
             let address = match port {
                 Ok(Some(port)) => format!("{host}:{port}"),
                 Ok(None) => host.clone(),
                 Err(why) => {
-                    problems.push(why.clone());
+                    let all = if *is_unproven {
+                        &mut unproven
+                    } else {
+                        &mut problems
+                    };
+                    all.extend((!all.contains(why)).then(|| why.clone()));
                     continue;
                 }
             };
@@ -336,10 +348,11 @@ impl Directory {
             )
         };
         let reason = match stopped.is_empty() {
+            true if problems.is_empty() => Reason::Unproven,
             true => Reason::NotPublished,
             false => Reason::NoGateway,
         };
-        stopped.append(&mut problems);
+        stopped.extend(problems.into_iter().chain(unproven));
         let finding = Finding::failed(Exposed, reason, stopped).unwrap_or_else(good);
         reach.findings.push(finding);
         self.certify(app, hosts, reach);

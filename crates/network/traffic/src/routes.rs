@@ -69,6 +69,12 @@ pub struct Announcement {
     pub dns: Vec<SocketAddr>,
     /// The address at which the pods of its backend reach it.
     pub pods: Option<IpAddr>,
+    /// Its ports at that address.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pod_ports: Option<RangeInclusive<u16>>,
+    /// The addresses from which it may dial machines.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub sources: BTreeSet<IpAddr>,
     /// The ingress controller of its backend, for HTTP and for TLS.
     pub ingress: BTreeMap<Protocol, SocketAddr>,
     /// The format of routes that it knows. Nodes of the last release require it.
@@ -92,6 +98,15 @@ pub struct Announcement {
 }
 
 impl Announcement {
+    /// Its public addresses, with the ports that clients use there.
+    pub fn listeners(&self) -> impl Iterator<Item = (IpAddr, RangeInclusive<u16>)> {
+        let all = self.public.values().flatten();
+        all.filter_map(|at| match at.port() {
+            0 => Some((at.ip(), self.tcp_ports.clone()?)),
+            port => Some((at.ip(), port..=port)),
+        })
+    }
+
     /// What sealed namespaces rely on, of the gateway with this name.
     pub fn statement(&self, name: &str) -> String {
         serde_json::json!([name, self.key, self.pods, self.ingress, self.sealed]).to_string()
@@ -236,6 +251,9 @@ pub struct Destination {
     /// Whether a client stays with one pod.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub affinity: bool,
+    /// Whether its namespace is suspended.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub suspended: bool,
 }
 
 /// How many of the first [`Destination::copies`] share the traffic.

@@ -199,6 +199,7 @@ impl Directory {
                     namespace: namespace.clone(),
                     app: name.to_owned(),
                     excluded: excluded.map(|(name, _)| name.clone()).collect(),
+                    suspended: self.tenants.suspended.contains_key(namespace),
                     ..to
                 };
                 local.endpoints.extend(here.map(|here| (id.clone(), here)));
@@ -225,8 +226,9 @@ impl Directory {
                         .filter(|_| has_ingress(wiring, app, own))
                         .map(|address| vec![*address]),
                 });
-                let to = host.destination();
-                let way = host.way(port, add((host.name, app), part, to, here));
+                let to = add((host.name, app), part, host.destination(), here);
+                let redirects = self.tenants.redirects(own, namespace);
+                let way = host.way(port, to, redirects && announced.certifies(&host.host));
                 let ways = routes.hosts.entry(host.host).or_default();
                 if ways.iter().all(|known| known.to != way.to) {
                     ways.push(way);

@@ -14,6 +14,7 @@ mod calls;
 mod https;
 mod namesakes;
 mod pod_names;
+mod proofs;
 mod served;
 mod versions;
 

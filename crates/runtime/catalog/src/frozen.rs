@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::catalog::Catalog;
-use crate::kinds::access::QUOTAS;
+use crate::kinds::access::{LIMIT_RANGES, QUOTAS};
 use crate::records::{Home, Key, Prefix};
 
 /// The prefix of the records.
@@ -103,7 +103,7 @@ pub fn is_released(catalog: &Catalog, app: &AppKey, site: &str) -> bool {
 /// Refuses a client's change or deletion of a frozen object. Rights can always be taken away.
 pub async fn check(catalog: &Catalog, kind: &Kind, object: &Value) -> Result<(), ApiError> {
     let (namespace, app) = match (kind.group.as_str(), kind.plural.as_str()) {
-        (RBAC, _) | ("", QUOTAS) => return Ok(()),
+        (RBAC, _) | ("", QUOTAS | LIMIT_RANGES) => return Ok(()),
         ("", "namespaces") => (object.view().name(), APP),
         (KRAKE, "applications") => (object.view().namespace(), object.view().name()),
         _ => (object.view().namespace(), APP),

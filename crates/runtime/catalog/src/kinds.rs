@@ -31,7 +31,7 @@ pub const DEFAULTS_NAME: &str = "default";
 pub const VERSION: &str = "v1";
 
 /// Fields of a site's spec that operators set through the API. The site's node writes the others.
-pub const DECIDED: [&str; 2] = ["cordoned", "draining"];
+pub const DECIDED: [&str; 3] = ["cordoned", "draining", "closedAt"];
 
 fn kind(name: &str, plural: &str, short: &[&str], namespaced: bool) -> Kind {
     Kind {

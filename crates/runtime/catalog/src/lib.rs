@@ -15,5 +15,6 @@ pub mod restart;
 pub mod sealed;
 pub mod shares;
 pub mod tasks;
+pub mod tenants;
 pub mod turns;
 pub mod volumes;

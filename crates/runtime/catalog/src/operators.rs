@@ -3,8 +3,9 @@
 use std::path::Path;
 
 use krake_consensus::{Expect, Operation};
+use krake_model::NodeId;
 
-use crate::catalog::{Catalog, put};
+use crate::catalog::Catalog;
 use crate::{admin_token, records};
 
 /// Whether operators are limited, as this node's replica says.
@@ -13,16 +14,38 @@ pub fn are_limited(catalog: &Catalog) -> bool {
     record.is_some_and(|(limited, _)| limited)
 }
 
-/// The operation that stores the setting.
-pub fn set_limited(limited: bool) -> Operation {
-    let value = records::write(&limited);
-    put(records::OPERATORS_LIMITED, value, Expect::Any)
+/// The site whose socket keeps all permissions while the others are limited: that of the founder.
+pub fn trusted_site(catalog: &Catalog) -> Option<String> {
+    let (node, _) = catalog.read(&records::trusted_operator())?;
+    Some(catalog.read(&records::member_key(&node))?.0.site.name)
+}
+
+/// The operations that store the setting for all sockets.
+pub fn set_limited(limited: bool) -> Vec<Operation> {
+    vec![
+        records::operators_limited().put(&limited, Expect::Any),
+        records::trusted_operator().delete(Expect::Any),
+    ]
+}
+
+/// The operations that store the setting of a new federation. By default, only the socket of its
+/// founder has all permissions.
+pub fn at_founding(limited: Option<bool>, founder: &NodeId) -> Vec<Operation> {
+    let setting = records::operators_limited().put(&limited.unwrap_or(true), Expect::Absent);
+    let trusted = records::trusted_operator().put(founder, Expect::Absent);
+    limited
+        .is_none()
+        .then_some(trusted)
+        .into_iter()
+        .chain([setting])
+        .collect()
 }
 
 /// The problem and its cure, if `file` gives the limited operator of `site` all rights.
 pub fn finding(catalog: &Catalog, site: &str, file: &Path) -> Option<(String, String)> {
     let (hash, _) = catalog.read(&records::admin_hash())?;
-    let token = are_limited(catalog).then(|| std::fs::read_to_string(file).ok())??;
+    let is_limited = are_limited(catalog) && trusted_site(catalog).as_deref() != Some(site);
+    let token = is_limited.then(|| std::fs::read_to_string(file).ok())??;
     admin_token::matches(token.trim(), &hash).then(|| {
         let file = file.display();
         (

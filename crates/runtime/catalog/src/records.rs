@@ -24,6 +24,8 @@
 //! - `issuer-keys/ISSUER`, in the meta group: the signing keys of an OpenID provider.
 //! - `gateways/NODE/BACKEND`, in the meta group: the gateway of a backend.
 //! - `claims/…`, in the meta group: the holders of public host names and ports.
+//! - `proofs/HOST`, in the meta group: the namespace that has proven a host name.
+//! - `closed-since`, in the meta group: namespaces and sites that were created before it are open.
 //! - `seals/NAMESPACE`, in the meta group, and `wholes/…`: what the holders of a sealed namespace
 //!   have signed. Its roles and bindings are in the shard of its plain objects.
 //! - `savings/…`: the history of energy, carbon and cost.
@@ -42,6 +44,7 @@ use krake_model::several::{Bundle, Coordination, SlotNumber, SlotRecord};
 use krake_model::{AppKey, DecisionRecord, GroupId, Member, Revision, Timestamp, plain};
 use krake_savings::Day;
 use krake_seal::signed::Signed;
+use krake_traffic::proofs::Proof;
 use krake_workload::history::History;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -91,6 +94,12 @@ pub const NO_REPLICA: u64 = 0;
 pub const ADMIN_HASH: &str = "admin-token";
 /// The meta group's key that says whether each socket is limited to its site. Absent: no.
 pub const OPERATORS_LIMITED: &str = "operators-limited";
+/// The meta group's key of the node whose socket is not limited with the others.
+pub const TRUSTED_OPERATOR: &str = "trusted-operator";
+/// The meta group's key that an upgrade to level 6 has created. Newer federations lack it.
+pub const CLOSED_SINCE: &str = "closed-since";
+/// Prefix of the proofs of host names.
+pub const PROOFS: &str = "proofs/";
 /// Prefix of Application objects.
 pub const APPLICATIONS: &str = "applications/";
 /// Prefix of members.
@@ -154,6 +163,9 @@ places! {
     founding_defaults: Key<PlacementDefaultsSpec> = Home::META, FOUNDING_DEFAULTS;
     next_replica: Key<u64> = Home::META, NEXT_REPLICA;
     operators_limited: Key<bool> = Home::META, OPERATORS_LIMITED;
+    trusted_operator: Key<NodeId> = Home::META, TRUSTED_OPERATOR;
+    closed_since: Key<bool> = Home::META, CLOSED_SINCE;
+    proofs: Prefix<Proof> = Some(Home::META), PROOFS;
     claims: Prefix<String> = Some(Home::META), CLAIMS;
     departed: Prefix<Departure> = Some(Home::META), DEPARTED;
     leaving: Prefix<Leaving> = Some(Home::META), LEAVING;
@@ -172,6 +184,11 @@ pub fn seal_key(namespace: &str) -> Key<Signed> {
 /// Key of the whole of a sealed application.
 pub fn whole_key(app: &AppKey) -> Key<Signed> {
     of_app(WHOLES, app, "")
+}
+
+/// Key of the proof of a host name.
+pub fn proof_key(host: &str) -> Key<Proof> {
+    proofs().key(Home::META, host)
 }
 
 /// Key of a backend's gateway.

@@ -6,6 +6,7 @@ pub mod built_in;
 pub mod datadir;
 pub mod federation;
 pub mod health_log;
+pub mod lookup;
 pub mod membership;
 pub mod rpc;
 

@@ -91,6 +91,10 @@ pub enum Request {
     /// To a node: who answers at the public addresses of the asking site's gateways? The answer is
     /// [`Reply::Doubts`].
     TryGateways,
+    /// To a site: what would change if it closed all namespaces? The answer is [`Reply::Closing`].
+    AskClosing,
+    /// To a site: does it keep namespaces apart? The answer is [`Reply::Tenancy`].
+    CheckTenancy,
 }
 
 /// A reply between members.
@@ -157,6 +161,10 @@ pub enum Reply {
     Standing(Standing),
     /// Whether each problem is certain, the problem, and what to do.
     Doubts(Vec<(bool, String, String)>),
+    /// The JSON of the site's `Closing`.
+    Closing(Vec<u8>),
+    /// Problems, each with what to do, and what is known of each cluster's NetworkPolicies.
+    Tenancy(Vec<(String, String)>, Vec<(String, String)>),
 }
 
 /// A request for capacity at a site.

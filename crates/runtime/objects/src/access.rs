@@ -188,7 +188,7 @@ impl Access {
 
     /// The operator of this name, at its node's socket.
     pub fn operator(&self, name: String) -> Caller {
-        let principal = match self.directory().limits_operators {
+        let principal = match self.directory().limits(&name) {
             true => Principal::user(name, Vec::new()),
             false => Principal::unlimited(name),
         };
@@ -248,6 +248,16 @@ impl Access {
             self.caller(vouched.principal, Proof::Issuer(vouched.issuer))
         };
         caller.standing(&directory).map_err(unauthorized)?;
+        if directory.needs_binding && !directory.policy.names(&caller.principal) {
+            // The binding may have been written a moment ago, at another node.
+            self.catch_up().await;
+            if !self.directory().policy.names(&caller.principal) {
+                return Err(ApiError::forbidden(format!(
+                    "User {:?} has no role in this federation: ask an administrator for a binding that names it or one of its groups",
+                    caller.principal.name
+                )));
+            }
+        }
         Ok(caller)
     }
 
@@ -385,7 +395,7 @@ impl Caller {
             Proof::AdminToken(hash) if self.access.admin_hash().is_some_and(|now| now != *hash) => {
                 Err("the admin token was replaced".to_owned())
             }
-            Proof::Socket if self.principal.unlimited && directory.limits_operators => {
+            Proof::Socket if self.principal.unlimited && directory.limits(&self.principal.name) => {
                 Err("the socket was limited to its site".to_owned())
             }
             Proof::Socket | Proof::AdminToken(_) => Ok(None),

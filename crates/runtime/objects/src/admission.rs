@@ -23,6 +23,7 @@ pub mod releases;
 pub mod schema;
 mod sealed;
 pub mod several;
+mod tenancy;
 pub mod traffic;
 pub mod transfers;
 pub mod warnings;
@@ -201,6 +202,7 @@ impl Checks {
         rbac::permissions(&write)?;
         frozen::check(self.catalog(), write.kind, write.object).await?;
         self.schema(&mut write)?;
+        self.tenancy(&mut write)?;
         self.contents(&mut write).await?;
         self.note_job(&mut write);
         self.quota(&write).await?;

@@ -15,7 +15,7 @@ use krake_model::plain::app_of;
 use krake_model::{GroupId, Revision, Viewed as _};
 use krake_node_catalog::catalog::{Catalog, put};
 use krake_node_catalog::clock::now;
-use krake_node_catalog::kinds::access::{QUOTAS, ROLE_BINDINGS, ROLES};
+use krake_node_catalog::kinds::access::{LIMIT_RANGES, QUOTAS, ROLE_BINDINGS, ROLES};
 use krake_node_catalog::records;
 use serde_json::{Value, json};
 use tracing::debug;
@@ -181,8 +181,10 @@ async fn release(catalog: &Catalog) -> anyhow::Result<()> {
             continue;
         }
         complete(&mut object);
-        let quotas = takes_quotas(catalog, &name).then_some(QUOTAS);
-        let plurals = [ROLES, ROLE_BINDINGS].into_iter().chain(quotas);
+        let quotas = takes_quotas(catalog, &name).then_some([QUOTAS, LIMIT_RANGES]);
+        let plurals = [ROLES, ROLE_BINDINGS]
+            .into_iter()
+            .chain(quotas.into_iter().flatten());
         let rights = plurals.flat_map(|plural| {
             catalog.list(GroupId::META, &records::object_key(plural, &name, ""))
         });

@@ -232,6 +232,15 @@ impl Quotas {
             .collect()
     }
 
+    /// The key with which a quota of a namespace limits a device, if one does.
+    pub fn device_limit(&self, namespace: &str) -> Option<String> {
+        let mut all = self.limits(namespace).into_iter();
+        Some(
+            all.find(|it| it.key.starts_with("requests.") && it.key.contains('/'))?
+                .key,
+        )
+    }
+
     /// The limits of a ResourceQuota, with the resources by which demands count custom objects.
     fn limits_of(&self, object: &Value) -> Vec<Limit> {
         let mut limits = quota::limits(object);

@@ -136,7 +136,9 @@ static WATCHED: LazyLock<Vec<String>> = LazyLock::new(|| {
 
 /// Other records in the meta group. They are followed so that a quiet watch of sites gets their
 /// revisions, too.
-const META_RECORDS: [&str; 9] = [
+const META_RECORDS: [&str; 11] = [
+    records::PROOFS,
+    records::TRUSTED_OPERATOR,
     records::SEALS,
     krake_node_catalog::level::KEY,
     records::MEMBERS,

@@ -2,6 +2,7 @@
 //! catalog.
 
 mod claims;
+mod proofs;
 mod reading;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,6 +12,7 @@ use std::time::{Duration, Instant};
 use krake_consensus::{Batch, Change};
 use krake_model::{AppKey, GroupId};
 use krake_node_catalog::controller::{self, ALL, Queue, Reconciler, Requeue};
+use krake_node_catalog::level;
 use krake_node_catalog::records::{self, APPLICATIONS, ASSIGN, WHOLES};
 use krake_node_federation::federation::Federation;
 use krake_seal::seal::Seal;
@@ -52,6 +54,7 @@ pub fn start(federation: &Federation, owner: &Owner) {
     controller::start(&federation.catalog, &Arc::new(router));
     let tasks = &federation.catalog.tasks;
     tasks.spawn("traffic::claims", claims::keep(federation.clone()));
+    tasks.spawn("traffic::proofs", proofs::keep(federation.clone()));
 }
 
 /// What has to be read again.
@@ -127,6 +130,9 @@ fn update(
         let real_names = federation.real_names();
         is_new |= real_names != *directory.real_names;
         directory.real_names = Arc::new(real_names);
+        let tenants = federation.tenants();
+        is_new |= tenants != *directory.tenants;
+        directory.tenants = Arc::new(tenants);
         let sealed = trusted(federation);
         // What was read before a namespace was sealed is not signed.
         let is_fresh = |ns: &String| sealed.contains_key(ns) && !directory.sealed.contains_key(ns);
@@ -183,6 +189,9 @@ impl Reconciler for Router {
         WHOLES,
         records::GATEWAYS,
         records::CLAIMS,
+        records::PROOFS,
+        level::KEY,
+        "namespaces/",
         "sites/",
     ];
 

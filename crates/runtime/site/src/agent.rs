@@ -17,6 +17,7 @@ mod origins;
 mod outbox;
 mod power;
 mod storage;
+mod tenancy;
 #[cfg(test)]
 mod tests;
 
@@ -28,7 +29,7 @@ use ed25519_dalek::SigningKey;
 use krake_agent::machine::{Machine, PAUSE_MAX, PAUSE_MIN};
 use krake_agent::market::Market;
 use krake_agent::reservations::Reservations;
-use krake_config::LimitsConfig;
+use krake_config::Config;
 use krake_driver::{Backend, Inventory};
 use krake_model::backoff::Backoff;
 use krake_model::legacy::NOT_ASKED;
@@ -58,6 +59,7 @@ use self::outbox::Outbox;
 pub use self::power::Levers;
 use self::power::Power;
 use self::storage::Storage;
+use self::tenancy::Tenancies;
 use crate::ledger::Ledger;
 
 /// One backend of the site.
@@ -103,6 +105,8 @@ pub struct SiteBackend {
     kept: tokio::sync::Mutex<Option<Vec<KeptVolume>>>,
     /// The marks of sealed namespaces that it has. `None` until they are read.
     marks: Mutex<Option<BTreeMap<String, String>>>,
+    /// The namespaces that must run nothing, each with the sentence that says so.
+    suspended: Mutex<BTreeMap<String, String>>,
 }
 
 impl SiteBackend {
@@ -135,6 +139,7 @@ impl SiteBackend {
             retention,
             kept: tokio::sync::Mutex::default(),
             marks: Mutex::default(),
+            suspended: Mutex::default(),
         }
     }
 
@@ -172,6 +177,7 @@ pub struct Agent {
     pub jobs: Arc<Jobs>,
     movers: Arc<Movers>,
     pub copies: Arc<Copies>,
+    pub tenancies: Arc<Tenancies>,
 }
 
 impl std::fmt::Debug for Agent {
@@ -188,7 +194,7 @@ impl Agent {
         backends: Vec<Arc<SiteBackend>>,
         ledger: Ledger,
         limit: Resources,
-        limits: &LimitsConfig,
+        config: &Config,
         local_owner: mpsc::Sender<CopyReport>,
     ) -> Self {
         let context = Arc::new(Context {
@@ -209,8 +215,8 @@ impl Agent {
             &assignments,
             &power,
             limit,
-            limits.reservation_ttl,
-            limits.reserve_after,
+            config.limits.reservation_ttl,
+            config.limits.reserve_after,
         );
         let origins = Origins::new(&context, &holder);
         let storage = Storage::new(&context, &holder, &origins);
@@ -232,6 +238,7 @@ impl Agent {
             &movers,
         );
         Self {
+            tenancies: Tenancies::new(&context, config.site.open),
             context,
             outbox,
             holder,
@@ -263,6 +270,8 @@ impl Agent {
                     krake_node_objects::plain::jobs::is_kept_here(&federation, job, uid)
                 })));
             let (own, gateways) = (|| Arc::clone(backend), || Arc::clone(&self.gateways));
+            self.tenancies.note(backend);
+            tasks.spawn("tenancy", self.tenancies.clone().follow(own()));
             tasks.spawn("transfers", self.movers.clone().follow_transfers(own()));
             tasks.spawn("backend", self.copies.clone().follow_backend(own()));
             tasks.spawn("inventory", self.capacity.clone().follow_inventory(own()));

@@ -154,6 +154,8 @@ pub struct SiteConfig {
     /// Namespaces of the federation whose applications may call the site home. `None` stands for
     /// all, an empty list for none.
     pub home_for: Option<Vec<String>>,
+    /// Whether its users trust each other, so that it closes no namespace.
+    pub open: bool,
     /// Where it is.
     pub location: LocationConfig,
 }
@@ -184,6 +186,8 @@ pub struct NodeConfig {
     pub log: String,
     /// The format of the log.
     pub log_format: LogFormat,
+    /// The DNS server that it asks for the proofs of host names.
+    pub resolver: Option<SocketAddr>,
 }
 
 /// The format of log lines.
@@ -207,6 +211,7 @@ impl Default for NodeConfig {
             data_dir: PathBuf::from("krake-data"),
             log: LOG.to_owned(),
             log_format: LogFormat::Text,
+            resolver: None,
         }
     }
 }

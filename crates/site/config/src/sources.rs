@@ -38,6 +38,10 @@ const OF_NODE: &[(&str, &str)] = &[
         "site.home_for",
         "Namespaces whose applications may call the site home, as an array; default: all",
     ),
+    (
+        "site.open",
+        "All users trust each other: their pods reach other namespaces and the site's network, and pod_rights is baseline by default",
+    ),
     ("site.location.place", "City, for people"),
     ("site.location.country", "ISO 3166-1 alpha-2"),
     (
@@ -52,6 +56,10 @@ const OF_NODE: &[(&str, &str)] = &[
     ),
     ("node.log", "Log filter, such as info,krake_node=debug"),
     ("node.log_format", "text or json"),
+    (
+        "node.resolver",
+        "IP:PORT of the DNS server that finds the proofs of host names (default: gateway.acme_resolver, or the machine's)",
+    ),
     (
         "api.listen",
         "Addresses of the API, as an array of IP:PORT; TLS is required except on loopback",
@@ -83,7 +91,7 @@ const OF_NODE: &[(&str, &str)] = &[
     ),
     (
         "backends",
-        "Array of {name, kind, kubeconfig, context, real_names, reserved_names, namespace_template, pod_security, pod_rights, allowed_rights, allowed_cluster_roles, namespaces, cluster_scoped_kinds, denied_kinds, allowed_external_ips, allowed_priority_classes, labels, metrics, lost_after, grows_to, shells, keep_volumes_for, images, transfers, transfer_rate, mover_image, snapshot_class, snapshot_interval, guard_namespace}; pod_rights is any, baseline or strict; allowed_rights are such as \"update configmaps\"; grows_to is {cpu, memory, machine = {cpu, memory}} of a cluster that adds machines by itself; kind is kubernetes, openstack or vsphere, and docs/backends/ has the keys of each",
+        "Array of {name, kind, kubeconfig, context, real_names, reserved_names, namespace_template, pod_security, pod_rights, allowed_rights, allowed_cluster_roles, namespaces, cluster_scoped_kinds, denied_kinds, allowed_external_ips, allowed_priority_classes, allowed_device_classes, reachable_networks, reachable_namespaces, allowed_sources, labels, metrics, lost_after, grows_to, shells, keep_volumes_for, images, transfers, transfer_rate, mover_image, snapshot_class, snapshot_interval, guard_namespace}; pod_rights is any, baseline or strict; allowed_rights are such as \"update configmaps\"; grows_to is {cpu, memory, machine = {cpu, memory}} of a cluster that adds machines by itself; kind is kubernetes, openstack or vsphere, and docs/backends/ has the keys of each",
     ),
     (
         "metrics",
@@ -147,7 +155,7 @@ const OF_NODE: &[(&str, &str)] = &[
     ),
     (
         "federation.limit_operators",
-        "Limit each node's socket to its own site (krake-node init and restore); default: no, or as in the backup",
+        "Limit each node's socket to its own site (krake-node init and restore); default: all but the founder's, or as in the backup",
     ),
     (
         "defaults.detect_after",

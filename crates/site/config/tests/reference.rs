@@ -176,7 +176,7 @@ impl Types {
             ("IpAddr", _) => "IP address",
             ("SocketAddr", _) => "`IP:PORT`",
             ("PortRange", _) => "`IP:FIRST-LAST`",
-            ("Network", _) => "IP address or network",
+            ("Network" | "IpNet", _) => "IP address or network",
             ("MetricQuery", _) => "string or table",
             _ if !self.words(&name).is_empty() => "string",
             _ => panic!("the type {name} needs a section or a word in this test"),

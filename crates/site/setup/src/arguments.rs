@@ -11,10 +11,14 @@ pub struct SetupArguments {
     /// Found a new federation with this name
     #[arg(long, value_name = "NAME")]
     pub(crate) found: Option<String>,
-    /// With --found: whether all sites belong to one organisation. With no, each node's socket is
-    /// limited to its own site [default: yes]
+    /// With --found: whether all sites belong to one organisation. With yes, each node's socket has
+    /// all permissions; with no, each is limited to its site [default: only the founder's has all]
     #[arg(long, value_name = "yes|no", conflicts_with = "join")]
     pub(crate) one_organisation: Option<String>,
+    /// Whether all users of this site trust each other. With yes, their pods reach other namespaces
+    /// and the site's network [default: no]
+    #[arg(long, value_name = "yes|no")]
+    pub(crate) open: Option<String>,
     /// Name of the site: permanent, and unique in the federation
     #[arg(long)]
     pub(crate) name: Option<String>,
@@ -105,9 +109,8 @@ pub struct SetupArguments {
     /// Image of the guard, which the cluster must have or be able to pull, or `none`
     #[arg(long, value_name = "IMAGE", help_heading = "Kubernetes")]
     pub(crate) guard_image: Option<String>,
-    /// Permissions that applications may give to their pods: strict (reading, events and Leases)
-    /// for a site that strangers use, baseline, or any [proposal: strict with --join, else
-    /// baseline]
+    /// Permissions that applications may give to their pods: strict (reading, events and Leases),
+    /// baseline, or any [default: strict; with --open yes, baseline]
     #[arg(long, value_name = "LIST", help_heading = "Kubernetes")]
     pub(crate) pod_rights: Option<String>,
     /// Whether namespaces get their real names in the cluster, so that db.shop.svc.cluster.local
@@ -150,6 +153,9 @@ pub struct SetupArguments {
     /// Inventory path of the datastore
     #[arg(long, value_name = "PATH", help_heading = "vSphere")]
     pub(crate) datastore: Option<String>,
+    /// Networks in which machines get their addresses, separated by commas
+    #[arg(long, value_name = "CIDR", help_heading = "vSphere")]
+    pub(crate) subnets: Option<String>,
 
     /// Images or templates by the names that manifests use, separated by commas
     #[arg(

@@ -9,7 +9,7 @@ use crate::cluster::Cluster;
 use crate::dialogue::{Dialogue, Question, yes_or_no};
 use crate::files::Files;
 use crate::machine::Machine;
-use crate::site::{Draft, Entry};
+use crate::site::{Draft, ask_openness};
 
 /// Adds the backend to the draft. Returns the cluster, if it is one.
 pub(crate) async fn ask(
@@ -17,7 +17,6 @@ pub(crate) async fn ask(
     given: &SetupArguments,
     machine: &Machine,
     files: &Files<'_>,
-    entry: &Entry,
     draft: &mut Draft,
 ) -> anyhow::Result<Option<Cluster>> {
     let text = "Backend: kubernetes, openstack, vsphere or none";
@@ -26,13 +25,17 @@ pub(crate) async fn ask(
         "kubernetes" | "openstack" | "vsphere" | "none" => Ok(kind.to_owned()),
         _ => bail!("write kubernetes (also for OpenShift), openstack, vsphere or none"),
     })?;
+    if kind != "none" {
+        ask_openness(dialogue, given, draft)?;
+    }
+    let is_open = draft.config()?.site.open;
     match kind.as_str() {
         "none" => Ok(None),
         "kubernetes" => {
             let path = files.kubeconfig.display().to_string();
             let mut keys = Table::from_iter([("kubeconfig".to_owned(), path.into())]);
             let cluster = Cluster::ask(dialogue, given, files).await?;
-            let rights = ask_pod_rights(dialogue, given, entry)?;
+            let rights = pod_rights(given, is_open)?;
             keys.extend(rights.map(|rights| ("pod_rights".to_owned(), rights.into())));
             if ask_real_names(dialogue, given)? {
                 keys.insert("real_names".to_owned(), true.into());
@@ -44,7 +47,7 @@ pub(crate) async fn ask(
         }
         platform => {
             let questions = async |dialogue: &mut Dialogue| {
-                let entry = ask_platform(dialogue, platform, given, machine)?;
+                let entry = ask_platform(dialogue, (platform, is_open), given, machine)?;
                 draft.put("backends", vec![entry])?;
                 Ok(try_platform(draft, machine).await)
             };
@@ -53,23 +56,13 @@ pub(crate) async fn ask(
     }
 }
 
-/// Proposes the strict list to a site that joins, because the users of other members come with the
-/// federation. A script that gives neither the flag nor `--yes` gets the default.
-fn ask_pod_rights(
-    dialogue: &mut Dialogue,
-    given: &SetupArguments,
-    entry: &Entry,
-) -> anyhow::Result<Option<String>> {
-    let is_asked = matches!(entry, Entry::Join { .. }) && (given.yes || dialogue.is_interactive());
-    if !is_asked && given.pod_rights.is_none() {
-        return Ok(None);
+/// The file names the strict list, because a site that joins before level 6 would not get it.
+fn pod_rights(given: &SetupArguments, is_open: bool) -> anyhow::Result<Option<&str>> {
+    match given.pod_rights.as_deref() {
+        None => Ok((!is_open).then_some("strict")),
+        list @ Some("strict" | "baseline" | "any") => Ok(list),
+        Some(_) => bail!("--pod-rights: write strict, baseline or any"),
     }
-    let text = "Permissions of pods: strict (reading, events and Leases) if strangers use this site, or baseline";
-    let question = Question::new(text, "--pod-rights", given.pod_rights.as_deref());
-    dialogue.ask(&question.proposing(Some("strict")), |list| match list {
-        "strict" | "baseline" | "any" => Ok(Some(list.to_owned())),
-        _ => bail!("write strict, baseline or any"),
-    })
 }
 
 /// Proposes real names. A script that gives neither the flag nor `--yes` gets the default.
@@ -112,7 +105,7 @@ fn openstack(given: &SetupArguments) -> Vec<Key<'_>> {
     ]
 }
 
-fn vsphere<'a>(given: &'a SetupArguments) -> Vec<Key<'a>> {
+fn vsphere<'a>(given: &'a SetupArguments, is_open: bool) -> Vec<Key<'a>> {
     let ask = |text, flag, given: &'a Option<String>| Question::new(text, flag, given.as_deref());
     let ca = ask("File with the vCenter's CA", "--ca-file", &given.ca_file);
     let password = ask(
@@ -125,8 +118,11 @@ fn vsphere<'a>(given: &'a SetupArguments) -> Vec<Key<'a>> {
     let pool = ask(text, "--resource-pool", &given.resource_pool);
     let text = "Datastore, such as /dc1/datastore/ssd1";
     let datastore = ask(text, "--datastore", &given.datastore);
+    let text = "Networks in which machines get their addresses, such as 10.20.0.0/16";
+    let subnets = ask(text, "--subnets", &given.subnets);
+    let subnets = (!is_open || given.subnets.is_some()).then_some(("subnets", subnets));
     let text = "Templates, such as debian-12=/dc1/vm/debian-12";
-    vec![
+    let keys = [
         ("url", ask("URL of the vCenter", "--url", &given.url)),
         ("ca_file", ca.proposing(Some(""))),
         ("username", ask("Account", "--username", &given.username)),
@@ -135,7 +131,8 @@ fn vsphere<'a>(given: &'a SetupArguments) -> Vec<Key<'a>> {
         ("resource_pool", pool),
         ("datastore", datastore),
         ("images", ask(text, "--images", &given.images)),
-    ]
+    ];
+    keys.into_iter().chain(subnets).collect()
 }
 
 fn images(answer: &str) -> anyhow::Result<Table> {
@@ -149,13 +146,13 @@ fn images(answer: &str) -> anyhow::Result<Table> {
 
 fn ask_platform(
     dialogue: &mut Dialogue,
-    kind: &str,
+    (kind, is_open): (&str, bool),
     given: &SetupArguments,
     machine: &Machine,
 ) -> anyhow::Result<Table> {
     let keys = match kind {
         "openstack" => openstack(given),
-        _ => vsphere(given),
+        _ => vsphere(given, is_open),
     };
     let mut entry = Table::from_iter([("kind".to_owned(), kind.into())]);
     for (key, question) in keys {
@@ -163,6 +160,7 @@ fn ask_platform(
             Ok(match key {
                 _ if answer.is_empty() => None,
                 "images" => Some(Value::Table(images(answer)?)),
+                "subnets" => Some(Vec::from_iter(answer.split(',').map(str::trim)).into()),
                 _ if key.ends_with("_file") => Some(machine.readable(answer)?.into()),
                 _ => Some(answer.into()),
             })

@@ -1,9 +1,14 @@
 //! The questions about a Kubernetes cluster, and its preparation.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{anyhow, bail, ensure};
+use krake_config::Config;
+use krake_config::drivers::Driver;
+use krake_driver::Enforcement;
 use krake_k8s_driver::Installer;
+use krake_model::FederationId;
 
 use crate::arguments::SetupArguments;
 use crate::dialogue::{Dialogue, Question};
@@ -12,6 +17,8 @@ use crate::guesses;
 use crate::machine::Machine;
 
 const IMAGE: &str = concat!("localhost/krake-node:", env!("CARGO_PKG_VERSION"));
+/// How long the pods of a trial may take.
+const TRIAL_TIME: Duration = Duration::from_secs(30);
 /// How many missing rights an error names.
 const RIGHTS_SHOWN: usize = 5;
 
@@ -167,6 +174,38 @@ impl Cluster {
             ));
         }
         Ok(kubeconfig)
+    }
+
+    /// Says whether the cluster enforces NetworkPolicies. The trial uses the guard's image.
+    pub(crate) async fn try_policies(
+        &self,
+        config: &Config,
+        federation: FederationId,
+        kubeconfig: PathBuf,
+    ) -> String {
+        let Some(Driver::Kubernetes(mut settings)) =
+            config.backends.first().map(|it| it.driver.clone())
+        else {
+            return String::new();
+        };
+        settings.kubeconfig = Some(kubeconfig);
+        let image = match &self.access {
+            Access::Administrator { guard_image } => guard_image.clone(),
+            Access::Sufficient => None,
+        };
+        let site = &config.site;
+        let outcome = match settings
+            .open(federation, &site.name, &site.location.country)
+            .await
+        {
+            Ok(backend) => backend.try_policy(image, TRIAL_TIME).await,
+            Err(error) => Enforcement::Unknown(error.message),
+        };
+        match outcome {
+            Enforcement::Enforced => "the cluster enforces NetworkPolicies".to_owned(),
+            Enforcement::Ignored => "warning: the cluster does not enforce NetworkPolicies, so each pod reaches all others and the site's network; install a network plugin that does, such as Calico, Cilium or kube-router".to_owned(),
+            Enforcement::Unknown(why) => format!("NetworkPolicies were not tried, because {why}; `krakectl doctor` tries again"),
+        }
     }
 
     /// Tries the kubeconfig that the node will get, as the node's user.

@@ -23,6 +23,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, anyhow};
 use krake_config::Config;
 use krake_config::sources::SYSTEM_FILE;
+use krake_model::FederationId;
 
 pub use self::arguments::SetupArguments;
 use self::cluster::Cluster;
@@ -60,6 +61,12 @@ pub trait Node {
         token: &str,
         ports: &[Port],
     ) -> impl Future<Output = anyhow::Result<(String, Vec<bool>)>>;
+
+    /// The federation that a data directory belongs to.
+    ///
+    /// # Errors
+    /// When it cannot be read, or belongs to none.
+    fn federation(&self, data_directory: &Path) -> anyhow::Result<FederationId>;
 
     /// Joins a federation, and returns its name.
     fn join(&self, config: &Config, token: &str) -> impl Future<Output = anyhow::Result<String>>;
@@ -102,7 +109,7 @@ pub async fn setup(
     grid::ask_zone(&mut dialogue, given, &mut draft)?;
     grid::ask_provider(&mut dialogue, given, &machine, &mut draft)?;
     site::ask_address(&mut dialogue, given, &mut draft)?;
-    let cluster = backend::ask(&mut dialogue, given, &machine, &files, &entry, &mut draft).await?;
+    let cluster = backend::ask(&mut dialogue, given, &machine, &files, &mut draft).await?;
     let has_gateway = gateway::ask(&mut dialogue, given, &mut draft)?;
     let extras = service::ask_extras(&mut dialogue, given, &machine, has_gateway)?;
     let config = draft.config()?;
@@ -133,9 +140,6 @@ pub async fn setup(
         return Err(error.context(
             "the site is not set up; run krake-node setup again when the cause is removed",
         ));
-    }
-    if cluster.is_some() && given.pod_rights.is_none() && matches!(entry, Entry::Found(_)) {
-        say("before strangers use this site, set pod_rights = \"strict\" under [[backends]]");
     }
     if let Some(credit) = config.grid_credit() {
         say(&format!("grid data: {credit}"));
@@ -189,9 +193,11 @@ async fn enter(
         let _as_node = machine.act_as_node()?;
         node.require_fresh(&config.node.data_dir)?;
     }
+    let mut prepared = None;
     if let Some(cluster) = cluster {
         let kubeconfig = files.prepare_kubeconfig(&cluster.prepare(say).await?)?;
         cluster.try_kubeconfig(&kubeconfig, machine).await?;
+        prepared = Some((cluster, kubeconfig));
     }
     let _as_node = machine.act_as_node()?;
     match entry {
@@ -209,6 +215,11 @@ async fn enter(
             let site = &config.site.name;
             say(&format!("joined federation {name} as site {site}"));
         }
+    }
+    if let Some((cluster, kubeconfig)) = prepared.filter(|_| !config.site.open) {
+        let federation = node.federation(&config.node.data_dir)?;
+        say("trying whether the cluster enforces NetworkPolicies …");
+        say(&cluster.try_policies(&config, federation, kubeconfig).await);
     }
     Ok(())
 }

@@ -140,8 +140,8 @@ pub(crate) fn ask_entry(
     })
 }
 
-/// Asks a founder whether operators are limited to their sites. A script without the flag gets no
-/// limit.
+/// Asks a founder whether operators are limited to their sites. A script without the flag gets the
+/// default.
 pub(crate) fn ask_organisation(
     dialogue: &mut Dialogue,
     given: &SetupArguments,
@@ -153,14 +153,32 @@ pub(crate) fn ask_organisation(
             return Ok(());
         }
         show(
-            "In one organisation, each site's operator has all permissions. Otherwise an operator\nmanages only its own site, and all else needs an administrator's login.\n",
+            "In one organisation, each site's operator has all permissions. Otherwise an operator\nwho joins manages only its own site, and all else needs an administrator's login.\n",
         );
     }
     let text = "Do all sites belong to one organisation";
     let question = Question::new(text, "--one-organisation", given);
-    match dialogue.ask(&question.proposing(Some("yes")), yes_or_no)? {
-        true => Ok(()),
-        false => draft.put("federation.limit_operators", true),
+    match dialogue.ask(&question.proposing(Some("no")), yes_or_no)? {
+        true => draft.put("federation.limit_operators", false),
+        false if given.is_some() => draft.put("federation.limit_operators", true),
+        false => Ok(()),
+    }
+}
+
+/// Asks whether the site stays open. A script without the flag gets a closed one.
+pub(crate) fn ask_openness(
+    dialogue: &mut Dialogue,
+    given: &SetupArguments,
+    draft: &mut Draft,
+) -> anyhow::Result<()> {
+    if given.open.is_none() && (draft.has("site.open") || !dialogue.is_interactive()) {
+        return Ok(());
+    }
+    let text = "Do all users trust each other, so that they may reach other namespaces and this site's network";
+    let question = Question::new(text, "--open", given.open.as_deref());
+    match dialogue.ask(&question.proposing(Some("no")), yes_or_no)? {
+        true => draft.put("site.open", true),
+        false => Ok(()),
     }
 }
 

@@ -35,6 +35,10 @@ struct Line {
 struct Founder;
 
 impl Node for Founder {
+    fn federation(&self, _: &Path) -> anyhow::Result<krake_model::FederationId> {
+        Ok(krake_model::FederationId::from_bytes([1; 32]))
+    }
+
     fn invitation(&self, _: &str) -> anyhow::Result<(String, Option<String>)> {
         anyhow::bail!("a founder has no invitation")
     }

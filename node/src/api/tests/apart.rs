@@ -8,7 +8,7 @@ use super::plain::{core, deployment};
 use super::rights::object;
 use super::*;
 
-const TAKEN: &str = "www.example.org";
+const TAKEN: &str = "www.example.localhost";
 const MARKER: &str = "not-for-viewers";
 
 pub(super) fn apps(namespace: &str) -> String {
@@ -399,7 +399,7 @@ async fn a_paused_rollout_holds_the_quota_of_the_revision_that_runs() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_most_hosts_of_an_application_are_all_claimed() {
     let node = Node::with_users().await;
-    let hosts = |entry| Vec::from_iter((0..20).map(|at| format!("s{entry}h{at}.example.net")));
+    let hosts = |entry| Vec::from_iter((0..20).map(|at| format!("s{entry}h{at}.localhost")));
     let entries = Vec::from_iter((0..20).map(hosts));
     node.create(&apps("own"), &exposing("many", &entries)).await;
     let host = &node.shared.parts.federation.catalog;

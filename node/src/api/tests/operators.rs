@@ -123,3 +123,12 @@ async fn the_limit_needs_a_login_and_takes_the_rights_of_open_watches_and_sessio
     assert_eq!(node.limit(&admin, false).await.status, 200);
     assert_eq!(node.get(APPS).await.status, 200);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn by_default_only_the_socket_of_the_founder_has_all_permissions() {
+    let node = Node::with_users().await;
+    let directory = node.shared.parts.access.directory();
+    let is_limited = |site| directory.limits(&krake_access::identity::operator_of(site));
+    assert_eq!((is_limited("oslo"), is_limited("bergen")), (false, true));
+    assert!(!node.is_refused("GET", "/v1/tokens").await);
+}

@@ -60,6 +60,7 @@ pub(super) const ROUTES: &[(&str, &str, &str)] = &[
     ("/v1/operators", "POST", "f"),
     (LEAVING, "DELETE", "sf"),
     (crate::api::stakes::PATH, "GET", "sf"),
+    (crate::api::tenancy::PATH, "GET", "sf"),
     ("/v1/checks", "GET", "sf"),
     ("/v1/consensus", "GET", "sf"),
     ("/v1/consensus/peers", "GET", "sf"),
@@ -77,7 +78,7 @@ pub(super) const ROUTES: &[(&str, &str, &str)] = &[
 ];
 
 /// Each kind, and who may list, get, create, and change or delete its objects in or named `own`.
-const KINDS: [(&str, [&str; 4]); 35] = [
+const KINDS: [(&str, [&str; 4]); 36] = [
     ("volumes", ["veaf", "veaf", "eaf", "eaf"]),
     ("applications", ["veaf", "veaf", "eaf", "eaf"]),
     ("placements", ["veaf", "veaf", "f", "f"]),
@@ -101,6 +102,7 @@ const KINDS: [(&str, [&str; 4]); 35] = [
     ("replicasets", ["veaf", "veaf", "f", "f"]),
     ("controllerrevisions", ["veaf", "veaf", "f", "f"]),
     ("resourcequotas", ["veaf", "veaf", "f", "f"]),
+    ("limitranges", ["veaf", "veaf", "f", "f"]),
     ("roles", ["af"; 4]),
     ("rolebindings", ["af"; 4]),
     ("namespaces", ["f", "veaf", "f", "f"]),
@@ -491,6 +493,16 @@ async fn an_id_token_needs_the_right_issuer_audience_key_and_time_but_no_running
         jsonwebtoken::encode(&header, &claims, &key).unwrap()
     };
     let good = token(&own, "realm", json!({"roles": ["lab"]}));
+    let unbound = node.until_answer(&good, "/v1/status", 403).await;
+    assert!(unbound.text.contains("has no role"), "{}", unbound.text);
+    for user in ["anna", "ben"] {
+        let bound = binding(user, &format!("campus:{user}"), "basic-user", false);
+        node.create(
+            "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings",
+            &bound,
+        )
+        .await;
+    }
     let seen = node.until_answer(&good, "/v1/whoami", 200).await.json();
     assert_eq!(
         [&seen["name"], &seen["groups"][0]],

@@ -132,6 +132,9 @@ impl Rules<'_> {
             return;
         };
         let (message, since) = (&exposed.message, changed(exposed));
+        if exposed.reason == Reason::Unproven && !self.is_late(since) {
+            return self.progresses(message);
+        }
         if exposed.reason != Reason::NoGateway {
             let describe = self.key.command(Action::Describe);
             let help = format!(

@@ -38,6 +38,15 @@ impl Rules<'_> {
         if app.view().is_deleted() {
             return self.deletion(ready.map_or("", |one| &one.message));
         }
+        if let Some(why) = self.suspension() {
+            let help = format!(
+                "an administrator ends that with `krakectl namespace resume {}`",
+                self.key.namespace
+            );
+            self.report(Down, ("is stopped", &format!(": {why}")), help, None)
+                .severity = Severity::Minor;
+            return;
+        }
         self.failed_jobs();
         let is_empty = self.app.app_view().is_composed()
             && self.manifests.is_empty()
@@ -135,7 +144,7 @@ impl Rules<'_> {
             | Placed | NoSuitableSite | WaitsForData | SiteLost | Applied | ConstraintsHold | ConstraintsBroken
             | WishesMet | WishesBroken | Available | NoCopyReady | NewVolumes | DataLooksLost | Copied | Copying
             | DowntimeTooLong | CopyFailed | Refreshed | NoStandby | FirstCopy | RefreshFailed | Aging | TooOld
-            | StandbyUsed | OlderData | RunFailed | Published | NotPublished | NoGateway | Certified | NoCertificate | Withheld
+            | StandbyUsed | OlderData | RunFailed | Published | NotPublished | Unproven | NoGateway | Certified | NoCertificate | Withheld
             | Reachable | Unreachable | NoLiveCopy => self.pods(message, since),
         }
     }

@@ -13,7 +13,7 @@ use krake_workload::jobs::JobSettings;
 use krake_workload::jobs::JobView;
 use krake_workload::jobs::has_end;
 use krake_workload::jobs::lingers;
-use krake_workload::jobs::peers::selects;
+use krake_workload::jobs::peers::{is_concerned, selects};
 use krake_workload::needs::has_data;
 use krake_workload::needs::needs_of;
 use krake_workload::pods::Pods;
@@ -147,6 +147,7 @@ pub struct Chooser<'a> {
     /// What keeps all Jobs with the namespace.
     common: Option<Placed>,
     services: Vec<&'a Value>,
+    policies: Vec<&'a Value>,
     /// Whether an object has pods that run or are about to.
     has_pods: bool,
     home: Home,
@@ -174,12 +175,6 @@ impl<'a> Chooser<'a> {
             })
         };
         let common = (policy.map(|(_, what)| stays(Tie::Policy, what)))
-            .or_else(|| {
-                Some(stays(
-                    Tie::Isolated,
-                    title(of_kind("NetworkPolicy").next()?),
-                ))
-            })
             .or_else(|| Some(stays(Tie::Operated, title(operated()?))));
         let services = Vec::from_iter(of_kind("Service"));
         if !sent().any(|one| starts_namespace(&manifest_of(one))) {
@@ -200,6 +195,7 @@ impl<'a> Chooser<'a> {
                 .collect(),
             common,
             services,
+            policies: of_kind("NetworkPolicy").collect(),
             has_pods: sent()
                 .any(|one| !JobKind::CronJob.is(one) && !has_ended(one) && spec_in(one).is_some()),
             home,
@@ -221,6 +217,8 @@ impl<'a> Chooser<'a> {
         };
         if let Some(service) = self.services.iter().find(|service| selects(service, job)) {
             return Some(stays(Tie::Selected, title(service)));
+        } else if let Some(policy) = self.policies.iter().find(|it| is_concerned(it, job)) {
+            return Some(stays(Tie::Isolated, title(policy)));
         } else if let Some(binding) = self.bindings.iter().find(binds) {
             return Some(stays(Tie::Role, title(binding)));
         }

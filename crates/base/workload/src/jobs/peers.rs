@@ -5,6 +5,7 @@ use krake_model::jobs::JobKind;
 use serde_json::Value;
 
 use super::JobView;
+use crate::list;
 use crate::needs::kind_of;
 use crate::pods::all_pods;
 
@@ -30,14 +31,25 @@ fn is_added(job: &Value, key: &str, value: &Value) -> bool {
 pub fn selects(service: &Value, object: &Value) -> bool {
     let selector = service["spec"]["selector"].as_object();
     let selector = selector.filter(|all| !all.is_empty() && kind_of(service) == "v1/Service");
-    selector.is_some_and(|selector| {
-        all_pods(object).unwrap_or_default().iter().any(|pods| {
-            let labels = &pods.template["metadata"]["labels"];
-            selector
-                .iter()
-                .all(|(key, value)| labels[key] == *value || is_added(object, key, value))
-        })
+    selector.is_some_and(|_| has_labels(object, &service["spec"]["selector"]))
+}
+
+/// Whether some pods of an object have all these labels.
+fn has_labels(object: &Value, wanted: &Value) -> bool {
+    all_pods(object).unwrap_or_default().iter().any(|pods| {
+        let labels = &pods.template["metadata"]["labels"];
+        let mut wanted = wanted.as_object().into_iter().flatten();
+        wanted.all(|(key, value)| labels[key] == *value || is_added(object, key, value))
     })
+}
+
+/// Whether a NetworkPolicy may apply to pods of a Job, or admit them as clients.
+pub fn is_concerned(policy: &Value, job: &Value) -> bool {
+    let rules = list(&policy["spec"], "ingress").iter();
+    let clients = rules.flat_map(|rule| list(rule, "from"));
+    let clients = clients.filter(|peer| peer["ipBlock"].is_null());
+    let mut all = clients.chain([&policy["spec"]]);
+    all.any(|it| has_labels(job, &it["podSelector"]["matchLabels"]))
 }
 
 /// Whether a Job may run with fewer pods than it asks for. `others` are the objects beside it.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::Args;
 use krake_model::AppView;
 use krake_model::Viewed as _;
-use krake_model::condition::ConditionType;
+use krake_model::condition::{ConditionType, Reason};
 use krake_model::decision::{DecisionRecord, Rejection};
 use krake_model::legacy::{self, Marker};
 use krake_model::plain::APP;
@@ -34,6 +34,8 @@ use crate::client::Resource;
 
 /// How long the command waits for the address without `--wait`.
 const ADDRESS_TIME: Duration = Duration::from_secs(10);
+/// How long it waits for a proof that may be in DNS already.
+const PROOF_TIME: Duration = Duration::from_secs(2);
 /// How often it reads the Application meanwhile.
 const INTERVAL: Duration = Duration::from_millis(250);
 
@@ -59,7 +61,7 @@ pub struct ExposeArgs {
     /// tls for the ports 443, 8443 and `https`, otherwise http]
     #[arg(long, value_name = "http|tls|tcp", value_parser = ["http", "tls", "tcp"], hide_possible_values = true)]
     protocol: Option<String>,
-    /// Redirect http:// to https://
+    /// Redirect http:// to https:// [default: as soon as the name has a certificate]
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_name = "false")]
     redirect: Option<bool>,
     /// Whether gateways also answer at https:// [default: true]
@@ -293,11 +295,20 @@ async fn target_of(session: &Session, named: Named<'_>) -> Outcome<Target> {
     Ok(Target::application(session, name.as_deref().unwrap_or(APP)))
 }
 
+/// Whether nothing but the proofs of host names keeps an application from being published.
+fn awaits_proof(app: &Value) -> bool {
+    let exposed = ConditionType::Exposed.of(app);
+    exposed.is_some_and(|it| it["reason"] == Reason::Unproven.as_str())
+}
+
 /// The Application as soon as its status has all addresses of the object, or after some time.
 async fn with_address(session: &Session, target: &Target, named: Named<'_>) -> Outcome<Value> {
-    let deadline = Instant::now() + ADDRESS_TIME;
+    let mut deadline = Instant::now() + ADDRESS_TIME;
     loop {
         let app = session.client.get(&target.path()).await?;
+        if app.view().is_observed() && awaits_proof(&app) {
+            deadline = deadline.min(Instant::now() + PROOF_TIME);
+        }
         let exposed = ConditionType::Exposed.of(&app);
         let is_current =
             app.view().is_observed() && exposed.is_some_and(|it| it["status"] == "True");
@@ -348,21 +359,29 @@ pub async fn run(session: &Session, arguments: &ExposeArgs) -> Outcome {
     if is_served {
         app = with_address(session, &target, named).await?;
     }
-    let https = ConditionType::Https;
-    if is_served && common.wait && https.of(&app).is_some_and(|it| it["status"] != "True") {
-        // A certificate may need the DNS record.
-        session.ui.note(&directions(&app, named).join("\n"));
-        let (name, status) = (https.as_str().to_owned(), "True".to_owned());
-        wait_for(Goal::Condition { name, status }).await?;
-        app = session.client.get(&target.path()).await?;
+    for kind in [ConditionType::Exposed, ConditionType::Https] {
+        let is_open = kind.of(&app).is_some_and(|it| it["status"] != "True");
+        if is_served
+            && common.wait
+            && is_open
+            && (kind == ConditionType::Https || awaits_proof(&app))
+        {
+            // A proof and a certificate may need the DNS record.
+            session.ui.note(&directions(&app, named).join("\n"));
+            let (name, status) = (kind.as_str().to_owned(), "True".to_owned());
+            wait_for(Goal::Condition { name, status }).await?;
+            app = session.client.get(&target.path()).await?;
+        }
     }
     let failure = served::failure(&app, (named, arguments.port)).filter(|_| is_served);
     let exposed = ConditionType::Exposed.of(&app);
-    let is_cut_off = is_served && exposed.is_none_or(|it| it["status"] != "True");
+    let is_cut_off =
+        is_served && exposed.is_none_or(|it| it["status"] != "True") && !awaits_proof(&app);
     let done = match (arguments.remove, written.is_changed) {
         (true, false) => "is unchanged, because it is not published so",
         (true, true) if arguments.host.is_empty() => "is no longer published",
         _ if is_cut_off => "is not reachable yet",
+        _ if is_served && awaits_proof(&app) => "is published, but a host name waits for its proof",
         _ if failure.is_some() => "is published, but its clients fail now",
         _ if named.is_in(&app) => "is published",
         _ => "is published as soon as it exists; this command then prints its address",

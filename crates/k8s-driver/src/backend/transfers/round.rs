@@ -194,7 +194,11 @@ impl<'a> Round<'a> {
                 .inner
                 .values(POLICY, place, &ListParams::default())
                 .await?;
-            let wanted = policies::render(self.order, &present, paused);
+            let mut wanted = policies::render(self.order, &present, paused);
+            for policy in &mut wanted {
+                let of = &self.order.workload.app.namespace;
+                self.inner.narrow((of, self.place), policy).await?;
+            }
             let api = self.inner.api_of(POLICY, place).await?;
             for policy in &wanted {
                 let name = policy.view().name();

@@ -133,6 +133,13 @@ impl Session {
             // An application may answer challenges of its own.
             return match authority.filter(|_| way.redirect && !is_secure && token.is_none()) {
                 Some(authority) => self.redirect(authority, head),
+                None if routes
+                    .destinations
+                    .get(&way.to)
+                    .is_some_and(|to| to.suspended) =>
+                {
+                    Err(Cause::Suspended)
+                }
                 None => Ok(Verdict::Forward(way.to.clone())),
             };
         }

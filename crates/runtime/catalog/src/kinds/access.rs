@@ -27,6 +27,8 @@ pub const ROLE_BINDINGS: &str = "rolebindings";
 pub const CLUSTER_ROLE_BINDINGS: &str = "clusterrolebindings";
 /// The plural of the kind ResourceQuota.
 pub const QUOTAS: &str = "resourcequotas";
+/// The plural of the kind LimitRange.
+pub const LIMIT_RANGES: &str = "limitranges";
 
 /// A kind that clients write, and that `kubectl` knows: it sends strategic merge patches for these.
 fn of_kubernetes(group: &str, mut schema: Value, base: Kind) -> Kind {
@@ -85,6 +87,7 @@ pub(super) fn all() -> Vec<Kind> {
             false,
         )),
         quota(),
+        limit_range(),
     ]
 }
 
@@ -183,6 +186,33 @@ fn quota() -> Kind {
         ],
         unwritten: &["/status/used"],
         ..of_kubernetes("", schema, kind("ResourceQuota", QUOTAS, &["quota"], true))
+    }
+}
+
+fn limit_range() -> Kind {
+    let amounts = |about: &str| json!({"type": "object", "description": about, "additionalProperties": {"x-kubernetes-int-or-string": true}});
+    let entry = json!({
+        "type": {"type": "string", "description": "Container, Pod or PersistentVolumeClaim."},
+        "default": amounts("The limits of a container that has none."),
+        "defaultRequest": amounts("The requests of a container that has none."),
+        "min": amounts("The lowest requests."),
+        "max": amounts("The highest limits."),
+        "maxLimitRequestRatio": amounts("The highest quotient of limit and request."),
+    });
+    let limits =
+        json!({"type": "array", "items": object("The range for one type of object.", &entry)});
+    let spec = object("The ranges.", &json!({"limits": limits}));
+    let schema = object(
+        "Defaults and bounds for the pods and claims of a namespace.",
+        &json!({"spec": spec}),
+    );
+    Kind {
+        columns: vec![age()],
+        ..of_kubernetes(
+            "",
+            schema,
+            kind("LimitRange", LIMIT_RANGES, &["limits"], true),
+        )
     }
 }
 

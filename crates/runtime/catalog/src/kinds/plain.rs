@@ -33,9 +33,8 @@ type Absent = (
 
 /// The kinds in namespaces that clients expect, and of which the catalog has no objects.
 #[rustfmt::skip]
-const IN_NAMESPACE: [Absent; 6] = [
+const IN_NAMESPACE: [Absent; 5] = [
     ("",                          "Endpoints",             "endpoints",              "ep",     ADVICE),
-    ("",                          "LimitRange",            "limitranges",            "limits", ADVICE),
     ("",                          "ReplicationController", "replicationcontrollers", "rc",     ADVICE),
     ("coordination.k8s.io",       "Lease",                 "leases",                 "",       ADVICE),
     ("discovery.k8s.io",          "EndpointSlice",         "endpointslices",         "",       ADVICE),

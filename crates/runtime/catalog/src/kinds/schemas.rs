@@ -57,10 +57,11 @@ pub(super) fn site() -> Value {
     object(
         "A site of the federation: one data center with its operator, node and backends.",
         &json!({
-            "spec": object("The configuration of the site. Only cordoned and draining can be changed here; the site's node writes the rest.", &json!({
+            "spec": object("The configuration of the site. Only cordoned, draining and closedAt can be changed here; the site's node writes the rest.", &json!({
                 "operator": text("The organization that operates the site."),
                 "node": text("The id of the site's node."),
                 "cordoned": {"type": "boolean", "description": CORDONED},
+                "closedAt": {"type": "string", "format": "date-time", "description": "When `krakectl site close` has closed the older and the adopted namespaces."},
                 "draining": {"type": "boolean", "description": "As cordoned, and the applications of the site move to other sites where possible. The site remains a member and a voter; in a federation of two sites, it hands its votes to the other."},
                 "location": free("The country, place and power grid zone of the site."),
                 "backends": free("The backends that run applications, by name, with their platforms, the API kinds that each of them serves, the namespaces that have their real name there, and the namespaces that may call the site home."),

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use krake_access::identity::NodeApi;
 use krake_model::real_names::RealNames;
-use krake_model::{AppUid, NodeId};
+use krake_model::{AppUid, NodeId, Timestamp};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
@@ -68,6 +68,7 @@ views! {
         node: Option<NodeId>,
         cordoned: bool,
         draining: bool,
+        closed_at: Option<Timestamp>,
         backends: BTreeMap<String, Backend>,
     }
     /// A backend in the spec of a Site.

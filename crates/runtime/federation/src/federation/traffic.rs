@@ -8,7 +8,7 @@ use krake_model::decision::Target;
 use krake_model::real_names::RealNames;
 use krake_node_catalog::records::GatewayRecord;
 use krake_spec::expose;
-use krake_traffic::{Directory, Gateway, Reach, gateway_name};
+use krake_traffic::{Directory, Gateway, Reach, Tenants, gateway_name};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -21,6 +21,8 @@ pub struct Traffic {
     pub directory: watch::Sender<Option<Directory>>,
     /// The reach of each application, by its namespace and name.
     pub reaches: Mutex<BTreeMap<String, BTreeMap<String, Reach>>>,
+    /// Finds the proofs of host names.
+    pub lookup: crate::lookup::Lookup,
 }
 
 impl Traffic {
@@ -74,6 +76,11 @@ pub(super) fn no_transfers(record: Option<&GatewayRecord>) -> Option<Arc<str>> {
 }
 
 impl Federation {
+    /// The settings and proofs of the namespaces, from this node's replica.
+    pub fn tenants(&self) -> Tenants {
+        krake_node_catalog::tenants::read(&self.catalog, &self.genesis)
+    }
+
     /// The real names of all backends, by the names that their gateways have or would have.
     pub fn real_names(&self) -> BTreeMap<String, Arc<RealNames>> {
         let committed = self.committed();

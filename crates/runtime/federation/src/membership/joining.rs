@@ -158,11 +158,10 @@ pub async fn init(newcomer: &Newcomer, founding: Founding) -> anyhow::Result<Fou
         ),
     ];
     operations.extend(crate::built_in::at_founding(&genesis));
-    operations.extend(
-        founding
-            .limit_operators
-            .map(krake_node_catalog::operators::set_limited),
-    );
+    operations.extend(krake_node_catalog::operators::at_founding(
+        founding.limit_operators,
+        &own.node,
+    ));
     host.propose(GroupId::META, Command::new(operations), PATIENCE)
         .await
         .map_err(|error| failure_of(&host, error))?;

@@ -129,7 +129,10 @@ async fn raise(federation: &Federation, wanted: u32) -> Result<u32, Unfinished> 
             key: records::NEXT_REPLICA.to_owned(),
             expect: joined,
         };
-        let written = catalog.propose(meta, vec![check, level::key().put(&wanted, stored)]);
+        let mut operations = vec![check, level::key().put(&wanted, stored)];
+        operations
+            .extend((wanted == NEWEST).then(|| records::closed_since().put(&true, Expect::Any)));
+        let written = catalog.propose(meta, operations);
         (written.await).map_err(|error| Unfinished::Unavailable(error.to_string()))?;
         info!(level = wanted, "the level of the federation was raised");
     }

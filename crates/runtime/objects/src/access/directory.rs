@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use krake_access::identity::{IssuerSpec, Principal, UserSpec};
+use krake_access::identity::{IssuerSpec, Principal, UserSpec, operator_of};
 use krake_access::rbac::{Binding, Policy, Role, Wanted};
 use krake_access::roles::bindings_of_socket;
 use krake_login::Vouched;
@@ -11,13 +11,15 @@ use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::kinds::access::{
     CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, ISSUERS, ROLE_BINDINGS, ROLES, USERS,
 };
-use krake_node_catalog::{custom, operators, records};
+use krake_node_catalog::{custom, level, operators, records};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 /// The keys that a directory depends on.
-pub(super) const PREFIXES: [&str; 11] = [
+pub(super) const PREFIXES: [&str; 13] = [
+    level::KEY,
+    records::TRUSTED_OPERATOR,
     custom::PREFIX,
     records::ADMIN_HASH,
     records::OPERATORS_LIMITED,
@@ -43,7 +45,11 @@ pub struct Directory {
     /// The issuers by name.
     pub issuers: BTreeMap<String, IssuerSpec>,
     /// Whether each socket has only the rights to its own site.
-    pub limits_operators: bool,
+    limits_operators: bool,
+    /// The operator whose socket has all rights nevertheless.
+    trusted_operator: Option<String>,
+    /// Whether a login needs a binding that names it.
+    pub(super) needs_binding: bool,
     /// The users by the hashes of their tokens, with the end of each token.
     pub(super) tokens: HashMap<String, (Principal, Timestamp)>,
     pub(super) disabled: BTreeSet<String>,
@@ -86,6 +92,8 @@ impl Directory {
                 .map(|((_, name), issuer)| (name, issuer.spec))
                 .collect(),
             limits_operators,
+            trusted_operator: operators::trusted_site(catalog).map(|site| operator_of(&site)),
+            needs_binding: level::is_newest(catalog),
             tokens: HashMap::new(),
             disabled: BTreeSet::new(),
             vouched: Mutex::default(),
@@ -100,6 +108,11 @@ impl Directory {
             directory.tokens.extend(tokens);
         }
         directory
+    }
+
+    /// Whether the socket of this operator has only the rights to its own site.
+    pub fn limits(&self, operator: &str) -> bool {
+        self.limits_operators && self.trusted_operator.as_deref() != Some(operator)
     }
 
     /// Whether a principal may do something.

@@ -10,8 +10,8 @@ use krake_model::keys::{FINALIZER, FORCED, MEMBER_FINALIZER};
 use krake_model::kinds::{Storage, stored_as};
 use krake_model::plain::{APP, app_of};
 use krake_node_catalog::catalog::Catalog;
-use krake_node_catalog::kinds::access::{QUOTAS, ROLE_BINDINGS, ROLES};
-use krake_node_catalog::{records, volumes};
+use krake_node_catalog::kinds::access::{LIMIT_RANGES, QUOTAS, ROLE_BINDINGS, ROLES};
+use krake_node_catalog::{records, tenants, volumes};
 use krake_plain::garbage::{self, ORPHAN};
 use krake_plain::rights::is_for_accounts;
 use serde_json::Value;
@@ -82,7 +82,12 @@ impl Checks {
             Class::Plain => plain::check_not_derived(catalog, kind, object),
             Class::Definition => self.require_unused(name, "Delete them first").await,
             Class::Access => rbac::built_in(kind, name),
-            Class::Namespace => self.namespace_deletion(name),
+            Class::Namespace => {
+                // Its users must not end a suspension by creating the namespace again.
+                let caller = Caller::current().filter(|_| tenants::suspension(object).is_some());
+                caller.map_or(Ok(()), |it| it.require(&Wanted::new("update", "", QUOTAS)))?;
+                self.namespace_deletion(name)
+            }
             Class::Site => forbid(self.federation.may_leave(name).err()),
             Class::Volume => forbid(volumes::protection(catalog, object)),
             Class::Custom | Class::Metric | Class::PlacementDefaults | Class::ReadOnly => Ok(()),
@@ -94,14 +99,13 @@ impl Checks {
         namespaces::admit_delete(name, application_in(catalog, name).as_deref())?;
         if let Some(volume) = volumes::kept_in(catalog, name).next().map(|one| one.name()) {
             return Err(ApiError::forbidden(format!(
-                "the namespace {name} has kept volumes, such as {volume}: {} lists them, and deleting them deletes their data",
+                "the namespace {name} has kept volumes, such as {volume}: {} lists them, and `krakectl namespace purge {name}` deletes it with their data",
                 app_of(name).command(Action::Volumes)
             )));
         }
         forbid(self.rights_left(name).map(|plural| {
             format!(
-                "the namespace {name} has {plural}: delete them first with `kubectl delete {} --all -n {name}`",
-                Vec::from_iter(stored_as(Storage::Rights)).join(",")
+                "the namespace {name} has {plural}: delete them first with `kubectl delete {plural} --all -n {name}`, or all at once with `krakectl namespace purge {name}`"
             )
         }))
     }
@@ -118,7 +122,7 @@ impl Checks {
         stored_as(Storage::Rights).find(|plural| {
             let all = catalog.read_all(&records::objects(plural, namespace));
             all.iter().any(|(_, object, _)| match *plural {
-                QUOTAS => !quotas_go,
+                QUOTAS | LIMIT_RANGES => !quotas_go,
                 ROLES if has_objects => false,
                 ROLE_BINDINGS if has_objects => !is_for_accounts(object),
                 _ => true,
@@ -140,10 +144,17 @@ impl Checks {
         } else if class == Class::Namespace {
             let is_exported =
                 krake_workload::list(&object["spec"], "finalizers").contains(&"kubernetes".into());
-            let quotas = self
-                .catalog()
-                .entries(&records::objects(QUOTAS, name(object)));
-            if stored::has_any(self.catalog(), name(object)) || !quotas.is_empty() || is_exported {
+            let has = |plural| {
+                !(self
+                    .catalog()
+                    .entries(&records::objects(plural, name(object))))
+                .is_empty()
+            };
+            if stored::has_any(self.catalog(), name(object))
+                || has(QUOTAS)
+                || has(LIMIT_RANGES)
+                || is_exported
+            {
                 hold.finalizers.push(FINALIZER.to_owned());
             }
         } else if matches!(class, Class::Plain | Class::Custom) && garbage::asks_to_orphan(options)

@@ -3,8 +3,10 @@
 use krake_kube_api::{ApiError, Cause};
 use krake_model::Viewed as _;
 use krake_model::ids::is_dns_label;
+use krake_model::keys::DOMAINS;
 use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::sealed;
+use krake_node_catalog::tenants::{self, POD_SECURITY};
 use serde_json::{Value, json};
 
 /// The namespace of clients that name none. It always exists.
@@ -27,14 +29,28 @@ pub(crate) fn complete(object: &mut Value) {
 
 /// Checks a Namespace that a client writes. Applications have to be able to use its name.
 pub(super) fn admit(object: &mut Value) -> Result<(), ApiError> {
-    let name = object.view().name();
+    let (name, mut causes) = (object.view().name(), Vec::new());
     if !is_dns_label(name) {
         let message = format!(
             "`{}` must be 1 to 63 lower-case letters, digits and `-`, with a letter or digit at both ends",
             name.escape_debug()
         );
-        let cause = Cause::new("metadata.name", message);
-        return Err(ApiError::invalid("", "Namespace", name, vec![cause]));
+        causes.push(Cause::new("metadata.name", message));
+    }
+    let level = object.view().label(POD_SECURITY);
+    if level.is_some_and(|it| !["privileged", "baseline", "restricted"].contains(&it)) {
+        let why = "must be privileged, baseline or restricted";
+        causes.push(Cause::new(format!("metadata.labels[{POD_SECURITY}]"), why));
+    }
+    if let Some(domain) = tenants::domains(object).find(|it| !it.split('.').all(is_dns_label)) {
+        let why = format!(
+            "`{}` is not a domain such as example.org: write it in lower case, without a wildcard",
+            domain.escape_debug()
+        );
+        causes.push(Cause::new(format!("metadata.annotations[{DOMAINS}]"), why));
+    }
+    if !causes.is_empty() {
+        return Err(ApiError::invalid("", "Namespace", name, causes));
     }
     complete(object);
     Ok(())
@@ -47,7 +63,7 @@ pub(super) fn admit_delete(name: &str, app: Option<&str>) -> Result<(), ApiError
     match app {
         _ if name == DEFAULT => refused(format!("the namespace {DEFAULT} cannot be deleted")),
         Some(app) => refused(format!(
-            "the namespace {name} has applications, such as {app}: delete them first with `kubectl delete applications --all -n {name}`"
+            "the namespace {name} has applications, such as {app}: delete them first, or all at once with `krakectl namespace purge {name}`"
         )),
         None => Ok(()),
     }

@@ -10,7 +10,9 @@ use krake_login::{certificates, oidc};
 use krake_model::GroupId;
 use krake_model::ids::is_dns_label;
 use krake_model::keys::{CHANGED_BY, CREATED_BY};
-use krake_node_catalog::kinds::access::{CLUSTER_ROLES, ISSUERS, QUOTAS, ROLES, USERS};
+use krake_node_catalog::kinds::access::{
+    CLUSTER_ROLES, ISSUERS, LIMIT_RANGES, QUOTAS, ROLES, USERS,
+};
 use krake_node_catalog::kinds::plain::OF_ROLES;
 use krake_node_catalog::shares;
 use krake_plain::rights::{ACCOUNT, is_for_accounts};
@@ -50,9 +52,10 @@ pub(super) fn permissions(write: &Write<'_>) -> Result<(), ApiError> {
         Class::Application if write.old.is_some_and(secrets::has_secrets) => {
             caller.require(&reading_secrets(write.namespace()))
         }
-        // An exemption is a decision about limits, as a quota is.
+        // These are decisions about limits, as a quota is.
         Class::Namespace
-            if shares::is_exempt(write.object) && !shares::is_exempt(write.before()) =>
+            if shares::is_exempt(write.object) && !shares::is_exempt(write.before())
+                || super::tenancy::changes_standing(write) =>
         {
             caller.require(&Wanted::new("update", "", QUOTAS))
         }
@@ -250,6 +253,9 @@ pub(super) fn schema(write: &mut Write<'_>) -> Result<(), ApiError> {
         // The status is computed, so one that a client sends back is no change.
         write.object["status"] = write.before()["status"].clone();
     }
+    if kind.plural == LIMIT_RANGES {
+        quota::ranges::complete(write.object);
+    }
     built_in(kind, write.name())?;
     let (namespace, object) = (write.namespace(), &*write.object);
     let checked = match kind.plural.as_str() {
@@ -260,6 +266,9 @@ pub(super) fn schema(write: &mut Write<'_>) -> Result<(), ApiError> {
         USERS => check_user(write.name(), object),
         ISSUERS => check_issuer(object),
         QUOTAS => check_quota(object),
+        LIMIT_RANGES => {
+            quota::ranges::fault(object).map_or(Ok(()), |(field, why)| Err(Cause::new(field, why)))
+        }
         ROLES | CLUSTER_ROLES => read(object).and_then(|role| check_role(namespace, &role)),
         _ => check_binding(namespace, object, write.old).map(drop),
     };
@@ -304,7 +313,7 @@ impl Checks {
     pub(super) async fn access_contents(&self, write: &Write<'_>) -> Result<(), ApiError> {
         let (namespace, invalid) = (write.namespace(), |cause| write.invalid(cause));
         match write.kind.plural.as_str() {
-            USERS | ISSUERS => Ok(()),
+            USERS | ISSUERS | LIMIT_RANGES => Ok(()),
             QUOTAS => self.require_counted_kinds(write).await,
             plural @ (ROLES | CLUSTER_ROLES) => {
                 let role: Role = read(write.object).map_err(invalid)?;

@@ -189,7 +189,7 @@ fn site(object: &mut Value, old: Option<&Value>) -> Result<(), ApiError> {
     };
     if strip(object) != strip(old) {
         return Err(ApiError::forbidden(
-            "only spec.cordoned and spec.draining of a site can be changed here; the rest comes from its node's configuration",
+            "only spec.cordoned, spec.draining and spec.closedAt of a site can be changed here; the rest comes from its node's configuration",
         ));
     }
     // The status is the newest report, and is not stored. So a status that a client sends back is

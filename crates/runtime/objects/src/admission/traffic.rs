@@ -2,6 +2,7 @@
 //! would not reach.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use krake_consensus::Expect;
 use krake_kube_api::{ApiError, Cause};
@@ -9,7 +10,7 @@ use krake_model::application::CopyState;
 use krake_model::decision::Target;
 use krake_model::plain::app_of;
 use krake_model::{AppKey, AppUid, ApplicationSpec, GroupId, Viewed as _};
-use krake_node_catalog::catalog::put;
+use krake_node_catalog::catalog::{as_read, put};
 use krake_node_catalog::kinds::spec_of;
 use krake_node_catalog::{records, shares};
 use krake_node_federation::federation::Federation;
@@ -17,9 +18,9 @@ use krake_owner::world::World as _;
 use krake_placement::decide::SiteState;
 use krake_plain::bundle;
 use krake_spec::constraint::{self, Constraint};
-use krake_spec::expose::{Entrance, entrances, entrances_anywhere};
+use krake_spec::expose::{Entrance, entrances, entrances_anywhere, hosts_of_entries, is_host};
 use krake_traffic::claims::of_host;
-use krake_traffic::{App, Duty, Located, Version, gateway_name};
+use krake_traffic::{App, Directory, Duty, Located, Version, gateway_name};
 use krake_workload::offers::{self, PodNames};
 use krake_workload::possible::Content;
 use krake_workload::{hosts, outage, title};
@@ -35,13 +36,19 @@ const TRIES_MAX: usize = 3;
 /// The most claims that one command writes.
 const CLAIMS_MAX: usize = 200;
 
+/// The most hosts of other namespaces whose proofs one write looks up.
+const LOOKUPS_MAX: usize = 16;
+
 /// The hosts that gateways serve for an application at any site.
 fn exposed(application: &Value) -> BTreeSet<String> {
     let spec = application["spec"]
         .get("expose")
         .map(|_| spec_of(application).0);
     let entrances = spec.iter().flat_map(entrances_anywhere);
-    entrances.flat_map(|entrance| entrance.hosts).collect()
+    let hosts = entrances.flat_map(|entrance| entrance.hosts);
+    hosts
+        .chain(spec.iter().flat_map(hosts_of_entries))
+        .collect()
 }
 
 /// The hosts that the objects of `new` name and those of `old` do not, with their fields.
@@ -55,6 +62,45 @@ fn newly_named(old: &Value, new: &Value) -> BTreeMap<String, String> {
     let known = hosts::anywhere(&Content::of(old));
     named.retain(|host, _| !known.contains(host));
     named
+}
+
+/// Takes those of `hosts` from other namespaces that the namespace of a write can prove now.
+async fn take_over(
+    federation: &Federation,
+    write: &Write<'_>,
+    directory: &mut Directory,
+    hosts: BTreeSet<&String>,
+) -> Result<(), ApiError> {
+    let (catalog, namespace) = (&federation.catalog, write.namespace());
+    let mut hosts = Vec::from_iter(hosts);
+    hosts.retain(|host| {
+        let is_held = directory.holder(host).is_some_and(|it| it != namespace);
+        is_held && is_host(host) && directory.needs_proof(host)
+    });
+    hosts.truncate(LOOKUPS_MAX);
+    if hosts.is_empty() {
+        return Ok(());
+    }
+    let lookups = hosts
+        .iter()
+        .map(|host| federation.traffic.lookup.find(host));
+    let answers = futures::future::join_all(Vec::from_iter(lookups)).await;
+    let (mut provable, mut operations) = (directory.provable(), Vec::new());
+    for (host, found) in hosts.into_iter().zip(answers) {
+        let wanting = provable.entry(host.clone()).or_default();
+        wanting.insert(namespace.to_owned());
+        let proof = directory.proof_of(host, wanting, &found);
+        if let Some(proof) = proof.filter(|proof| proof.namespace == namespace) {
+            let key = records::proof_key(host);
+            operations.push(key.put(&proof, as_read(catalog.entry(&key).as_ref())));
+            (Arc::make_mut(&mut directory.tenants).proofs).insert(host.clone(), proof);
+        }
+    }
+    if write.mode == Mode::Store && !operations.is_empty() {
+        let written = catalog.propose(GroupId::META, operations).await;
+        written.map_err(|error| write_error(&error))?;
+    }
+    Ok(())
 }
 
 /// Reserves the host names that an Application newly exposes for its namespace. A dry run
@@ -83,7 +129,10 @@ pub(crate) async fn claim(
         let held = (held.into_iter())
             .map(|(key, holder, _)| (key[records::CLAIMS.len()..].to_owned(), holder));
         let mut directory = federation.traffic.directory().unwrap_or_default();
-        directory.claims = std::sync::Arc::new(held.collect());
+        directory.claims = Arc::new(held.collect());
+        directory.tenants = Arc::new(federation.tenants());
+        let hosts = BTreeSet::from_iter(wanted.iter().chain(named.keys()));
+        take_over(federation, write, &mut directory, hosts).await?;
         for (host, field) in &named {
             if let Some(why) = directory.naming_refusal(namespace, host) {
                 return Err(invalid(Cause::new(field.clone(), why)));
@@ -95,7 +144,7 @@ pub(crate) async fn claim(
         {
             return Err(invalid(Cause::new("spec.expose", why)));
         }
-        wanted.retain(|host| !directory.claims.contains_key(&of_host(host)));
+        wanted.retain(|host| directory.holder(host).is_none() && !directory.needs_proof(host));
         if wanted.is_empty() {
             break;
         }

@@ -68,6 +68,7 @@ impl Checks {
                 }
             }
             Class::Definition => of_spec.extend(definitions::warning(object)),
+            Class::Namespace => warnings = super::tenancy::warnings(old, object),
             _ => {}
         }
         of_spec.extend(of_restricted(old.unwrap_or(&Value::Null), object));

@@ -167,7 +167,7 @@ impl CatalogStore {
                 _ if let Some((group, _)) = &plain => std::slice::from_ref(group),
                 CRDS => &[EXTENSIONS],
                 "events" => &[GROUP, "", krake_model::kinds::EVENTS],
-                "namespaces" | "resourcequotas" => &[""],
+                "namespaces" | "resourcequotas" | "limitranges" => &[""],
                 "roles" | "clusterroles" | "rolebindings" | "clusterrolebindings" => &[rbac::GROUP],
                 _ => &[GROUP],
             };

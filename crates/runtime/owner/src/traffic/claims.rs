@@ -56,6 +56,14 @@ fn changes(catalog: &Catalog, directory: &Directory, waiting: &mut Waiting) -> V
     operations
 }
 
+/// The directory, if this node decides about names. A replica that is behind may lack the
+/// application that uses one (I11).
+pub(super) fn as_leader(federation: &Federation) -> Option<Directory> {
+    let catalog = &federation.catalog;
+    let decides = catalog.leads(GroupId::META) && catalog.age().is_some_and(|age| age < PATIENCE);
+    federation.traffic.directory().filter(|_| decides)
+}
+
 /// Runs until the program ends.
 pub(super) async fn keep(federation: Federation) {
     let (catalog, mut waiting) = (&federation.catalog, Waiting::new());
@@ -63,10 +71,7 @@ pub(super) async fn keep(federation: Federation) {
     loop {
         tokio::time::sleep(PAUSE).await;
         let _ = tokio::time::timeout(INTERVAL, directories.changed()).await;
-        // A replica that is behind may lack the application that uses a claim (I11).
-        let decides =
-            catalog.leads(GroupId::META) && catalog.age().is_some_and(|age| age < PATIENCE);
-        let Some(directory) = federation.traffic.directory().filter(|_| decides) else {
+        let Some(directory) = as_leader(&federation) else {
             waiting.clear();
             continue;
         };

@@ -12,7 +12,7 @@ use krake_kube_api::Kind;
 use krake_model::Viewed as _;
 use krake_model::keys::{KEEP_VOLUMES, STAY};
 use krake_model::plain::{APP, KINDS, app_of};
-use krake_node_catalog::kinds::access::{QUOTAS, ROLE_BINDINGS, ROLES};
+use krake_node_catalog::kinds::access::{LIMIT_RANGES, QUOTAS, ROLE_BINDINGS, ROLES};
 use krake_node_catalog::kinds::{self, GROUP};
 use krake_node_catalog::records;
 use krake_plain::adoption::{self, Fate};
@@ -99,7 +99,7 @@ impl Adoptions {
         let mut kinds = registry.all();
         kinds.retain(|kind| {
             let is_own = kind.group == GROUP
-                || [QUOTAS, "events", "podtemplates"].contains(&kind.plural.as_str());
+                || [QUOTAS, LIMIT_RANGES, "events", "podtemplates"].contains(&kind.plural.as_str());
             kind.namespaced && !kind.read_only && !is_own && registry.advice(kind).is_none()
         });
         kinds

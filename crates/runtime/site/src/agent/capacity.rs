@@ -44,7 +44,7 @@ use super::context::{Context, part, workload_of};
 use super::holder::Holder;
 use super::outbox::Outbox;
 use super::power::Power;
-use crate::proven::has_run_with_its_rights;
+use crate::proven::{has_run_with_its_rights, without_lacking};
 
 /// How long after an apply its reservation lasts at most. By then its pods exist and count as used
 /// capacity, even if they never become ready.
@@ -262,6 +262,8 @@ impl Capacity {
             Some("this site is leaving the federation")
         } else if federation.is_draining() {
             Some("this site is being drained")
+        } else if self.context.is_suspended(&app.namespace) {
+            Some("its namespace is suspended")
         } else if catalog.is_read_only() {
             Some("the disk of this site's node is full or does not answer")
         } else if catalog.has_failed(federation.catalog.group_of(app)) {
@@ -314,7 +316,7 @@ impl Capacity {
         if !terms.is_voluntary && has_run_with_its_rights(federation, workload, generation) {
             driver.admit_failover(workload).await
         } else {
-            driver.admit(workload).await
+            driver.admit(&without_lacking(federation, workload)).await
         }
     }
 

@@ -60,6 +60,11 @@ impl Context {
         self.backends.iter().find(|backend| backend.name == name)
     }
 
+    /// Whether a namespace must run nothing at this site.
+    pub(super) fn is_suspended(&self, namespace: &str) -> bool {
+        (self.backends.iter()).any(|backend| backend.suspended.lock().contains_key(namespace))
+    }
+
     pub(super) fn reports<'a>(&self, assignment: &'a Assignment) -> Reports<'a> {
         Reports {
             node: self.federation.own,

@@ -180,7 +180,8 @@ impl Copies {
             self.context.queue.forget(app);
         }
         pauses.extend(self.movers.end_transfers(app, &duties).await);
-        for duty in duties.iter().filter(|duty| !duty.keeps()) {
+        let moves = !self.context.is_suspended(&app.namespace);
+        for duty in duties.iter().filter(|duty| moves && !duty.keeps()) {
             pauses.extend(self.movers.serve(duty).await);
         }
         pauses.into_iter().min()
@@ -450,6 +451,9 @@ impl Copies {
                 return Some(self.context.queue.backoff(app));
             }
         }
+        if answer.is_ok() && self.report_suspension(backend, assignment, observed) {
+            return None;
+        }
         let is_new = matches!(answer, Ok((_, None)));
         if self.gateways.awaits_names(backend, app)
             || is_new && self.gateways.awaits_callees(backend, app)
@@ -481,6 +485,27 @@ impl Copies {
                 self.apply(backend, &run, observed).await
             }
         }
+    }
+
+    /// Reports that the namespace of a copy is suspended. Returns whether it is.
+    fn report_suspension(
+        &self,
+        backend: &SiteBackend,
+        assignment: &Assignment,
+        observed: Option<&Observed>,
+    ) -> bool {
+        let Some(why) = backend
+            .suspended
+            .lock()
+            .get(&assignment.app.namespace)
+            .cloned()
+        else {
+            return false;
+        };
+        let last = (self.outbox).last(&(assignment.uid, backend.name.clone()), CopyReport::clone);
+        let reports = self.context.reports(assignment);
+        self.outbox.note(reports.suspended(observed, last, why));
+        true
     }
 
     /// Reports a copy that is as assigned, with the origin of its data. Returns the pause before

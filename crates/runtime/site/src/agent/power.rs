@@ -197,6 +197,7 @@ impl Power {
                     uid: Some(assigned.uid),
                     job: None,
                     requests: needs_of(&assigned.manifests).ok()?.resources,
+                    assumed: Resources::ZERO,
                     devices: Vec::new(),
                     from: assign.copy_at(own)?.since,
                     to: None,

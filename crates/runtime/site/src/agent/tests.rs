@@ -144,7 +144,7 @@ fn agent(
         vec![Arc::new(backend)],
         Ledger::open(&directory.join("site.redb")).unwrap(),
         limit,
-        &krake_config::LimitsConfig::default(),
+        &krake_config::Config::default(),
         owner,
     );
     (agent, reports)

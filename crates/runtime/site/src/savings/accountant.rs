@@ -191,7 +191,11 @@ impl Accountant {
                     Payer::Pool(_) => Some(hash((seed, now / self.hour.saved_every()))),
                     Payer::App(uid) | Payer::Job(uid, _) => stamps.get(&uid).copied(),
                 },
-                size: Size::of_pod(&pod.requests, &pod.devices, &pod.models),
+                size: Size::of_pod(
+                    &pod.requests.saturating_add(&pod.assumed),
+                    &pod.devices,
+                    &pod.models,
+                ),
                 from: pod.from.as_millis(),
                 to: pod.to.map(Timestamp::as_millis),
             }
@@ -201,8 +205,10 @@ impl Accountant {
         let pue = moment.definitions().specs.get("pue");
         let pue = pue.and_then(|spec| spec.assumed).unwrap_or(1.0);
         metrics.entry("pue".to_owned()).or_insert(pue);
-        let running = pods.iter().filter(|pod| pod.to.is_none());
-        let watts = running.fold(0.0, |sum, pod| sum + self.watts.watts(&pod.size));
+        // The power limit counts only what pods request.
+        let running = times.iter().filter(|pod| pod.to.is_none());
+        let sizes = running.map(|pod| Size::of_pod(&pod.requests, &pod.devices, &pod.models));
+        let watts = sizes.fold(0.0, |sum, size| sum + self.watts.watts(&size));
         metrics.insert(POWER_USED.to_owned(), watts);
         let by_id = BTreeMap::from_iter(times.iter().map(|pod| (pod.id, pod)));
         account.book.sample(now, &metrics, &pods, |pod| {

@@ -71,7 +71,7 @@ lint_scripts() {
   mypy --cache-dir "$cache/mypy-cache" --disallow-untyped-defs --ignore-missing-imports \
     --disable-error-code import-untyped "${python[@]}"
   # The modules of the conformance tests and the operators would compile most of Kubernetes.
-  for module in testnet/vsphere tests/system/{data/storage,https/programs} \
+  for module in testnet/{firewall,vsphere} tests/system/{data/storage,https/programs} \
     crates/api/kube-api/generate; do
     CGO_ENABLED=0 go -C "$module" vet -trimpath .
   done

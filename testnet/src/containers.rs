@@ -30,11 +30,17 @@ pub const IMAGE: &str = "localhost/busybox:1";
 /// Manifests of a web server that runs from [`IMAGE`].
 pub const WEB_SERVER: &str = include_str!("../../examples/busybox-web.yaml");
 
-const PACKAGES: [&str; 6] = [
+const FIREWALL: [(&str, &str); 3] = [
+    ("go.mod", include_str!("../firewall/go.mod")),
+    ("go.sum", include_str!("../firewall/go.sum")),
+    ("main.go", include_str!("../firewall/main.go")),
+];
+const PACKAGES: [&str; 7] = [
     "busybox-static",
     "containerd",
     "containernetworking-plugins",
     "iproute2",
+    "ipset",
     "iptables",
     "runc",
 ];
@@ -58,6 +64,8 @@ pub struct Tools {
     runtime: Prefix,
     /// The directory with the CNI plugins.
     plugins: PathBuf,
+    /// The directory with the firewall, if the clusters enforce `NetworkPolicies`.
+    firewall: Option<PathBuf>,
 }
 
 impl Tools {
@@ -84,6 +92,22 @@ impl Tools {
             kubernetes,
             runtime,
             plugins,
+            firewall: None,
         })
+    }
+
+    /// Adds kube-router's firewall. The first call on a machine builds it.
+    ///
+    /// # Errors
+    /// When it cannot be built, or `ipset` is missing.
+    pub fn with_firewall(mut self, progress: &Progress) -> anyhow::Result<Self> {
+        self.runtime.program("ipset")?;
+        self.firewall = Some(packages::go(
+            "kube-router",
+            &FIREWALL,
+            &[("kube-router", ".")],
+            progress,
+        )?);
+        Ok(self)
     }
 }

@@ -175,6 +175,7 @@ pub fn node_config(
     set("metrics", Value::try_from(fixed)?)?;
     set("federation.name", "testnet".into())?;
     set("federation.shards", i64::from(state.shards).into())?;
+    set("federation.limit_operators", false.into())?;
     set("testnet.fault_injection", true.into())?;
     if let Some(hour) = state.day.as_ref().and_then(|day| day.hour) {
         set("testnet.hour", format!("{}ms", hour.as_millis()).into())?;
@@ -202,7 +203,11 @@ impl Starter {
             KubeKind::Real => self.assets = Some(crate::kube::assets(progress).await?),
             KubeKind::Containers => {
                 let progress = progress.clone();
-                let tools = tokio::task::spawn_blocking(move || Tools::get(&progress));
+                let enforces = self.directory.require()?.network_policies;
+                let tools = tokio::task::spawn_blocking(move || match enforces {
+                    true => Tools::get(&progress)?.with_firewall(&progress),
+                    false => Tools::get(&progress),
+                });
                 self.tools = Some(tools.await??);
             }
         }

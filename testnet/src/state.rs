@@ -226,6 +226,9 @@ pub struct State {
     /// Whether namespaces get their real names at the sites. Older testnets keep `krake-NAME`.
     #[serde(default)]
     pub real_names: bool,
+    /// Whether the clusters with containers enforce `NetworkPolicies`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub network_policies: bool,
     /// The process that adds names to the certificate of the gateways, when it was last started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub issuer: Option<ProcessId>,
@@ -250,6 +253,7 @@ impl State {
             network: None,
             gateways: None,
             real_names: false,
+            network_policies: false,
             issuer: None,
         }
     }

@@ -59,6 +59,8 @@ pub struct UpOptions {
     pub gateways: Option<bool>,
     /// The sites whose gateways only dial out. If empty, those of the existing testnet.
     pub dial_out: Vec<String>,
+    /// Whether the clusters enforce `NetworkPolicies`. An existing testnet keeps doing so.
+    pub network_policies: bool,
     /// Deploy the demo application, and wait until it is ready.
     pub demo: bool,
     /// With `demo`, also deploy applications with other wishes.
@@ -81,6 +83,7 @@ impl UpOptions {
             settings: BTreeMap::new(),
             gateways: None,
             dial_out: Vec::new(),
+            network_policies: false,
             demo: false,
             companions: false,
             day: None,
@@ -160,6 +163,10 @@ impl Testnet {
             let is_new = before.is_none();
             let mut state = prepare(&directory, before, &options)?;
             state.real_names |= is_new;
+            state.network_policies |= options.network_policies;
+            if state.network_policies && state.kube != KubeKind::Containers {
+                bail!("only pods with containers have a network: add --kube containers to --network-policies");
+            }
             assign_gateways(&directory, &mut state, &options)?;
             if let Some((table, length)) = &options.day {
                 let sites: Vec<&Profile> = state.sites.iter().map(|site| &site.profile).collect();

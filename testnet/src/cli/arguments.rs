@@ -138,6 +138,9 @@ pub struct UpArguments {
     /// The Kubernetes of the sites [default: embedded, or as in DIR]
     #[arg(long, value_enum)]
     pub kube: Option<KubeKind>,
+    /// With --kube containers: enforce network policies, with kube-router's firewall; this needs Go
+    #[arg(long)]
+    pub network_policies: bool,
     /// Give the last two sites OpenShift's kinds and a simulated vSphere; this needs Go
     #[arg(long)]
     pub mixed: bool,

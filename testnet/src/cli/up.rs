@@ -75,6 +75,7 @@ pub async fn up(directory: Directory, arguments: UpArguments) -> anyhow::Result<
         dial_out: arguments.dial_out,
         day: day.clone().map(|day| (day, arguments.day_length)),
         kube: arguments.kube,
+        network_policies: arguments.network_policies,
         shards: arguments.shards,
         settings: arguments.settings.into_iter().collect(),
         demo: arguments.demo,

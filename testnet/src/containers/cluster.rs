@@ -17,7 +17,7 @@ const READY_WITHIN: Duration = Duration::from_secs(300);
 /// The image that `examples/guard.yaml` names.
 const NODE_IMAGE: &str = concat!("localhost/krake-node:", env!("CARGO_PKG_VERSION"));
 /// The `PATH` in a cluster's mounts, which `mounts.sh` creates.
-const PATH: &str = "/run/bin:/run/kubernetes/usr/bin:/run/runtime/usr/bin:/run/runtime/usr/sbin:\
+const PATH: &str = "/run/bin:/run/firewall:/run/kubernetes/usr/bin:/run/runtime/usr/bin:/run/runtime/usr/sbin:\
                     /run/runtime/bin:/run/runtime/sbin:/usr/local/bin:/usr/bin:/usr/sbin:/bin:/sbin";
 
 /// Where a cluster runs, and what it is called.
@@ -54,6 +54,7 @@ impl Cluster {
             .args([&self.directory, &tools.kubernetes.0, &tools.runtime.0])
             .arg(&tools.plugins)
             .arg(node.parent().context("krake-node is in no directory")?)
+            .args(&tools.firewall)
             .env_clear()
             .envs([("PATH", PATH), ("SITE", &self.name), ("IMAGE", IMAGE)])
             .env("NODE_IMAGE", NODE_IMAGE)

@@ -192,6 +192,11 @@ start kubelet --kubeconfig kubeconfig --config kubelet.json --volume-plugin-dir 
 start kube-proxy --kubeconfig kubeconfig --cluster-cidr "$PODS" --conntrack-max-per-core 0 \
   --conntrack-tcp-timeout-established 0 --conntrack-tcp-timeout-close-wait 0
 start coredns -conf Corefile
+if [ -d /run/firewall ]; then
+  await kubectl patch node "$SITE" --patch "{\"spec\": {\"podCIDR\": \"$PODS\"}}"
+  start kube-router kubeconfig "$SITE"
+  await iptables --numeric --list KUBE-ROUTER-FORWARD
+fi
 start load-balancer
 start provisioner
 start reclaimer

@@ -5,15 +5,15 @@ set -euo pipefail
 
 # The cluster's root may not be allowed to reach the directories by their paths, so they are mounted
 # in /run. They are opened first, because they may be in /run themselves.
-exec 3<"$1" 4<"$2" 5<"$3" 6<"$4" 7<"$5"
+exec 3<"$1" 4<"$2" 5<"$3" 6<"$4" 7<"$5" 8<"${6:-$5}"
 mount -t tmpfs tmpfs /run
 descriptor=3
-for name in site kubernetes runtime plugins krake; do
+for name in site kubernetes runtime plugins krake ${6:+firewall}; do
   mkdir "/run/$name"
   mount --no-canonicalize --bind "/proc/self/fd/$descriptor" "/run/$name"
   descriptor=$((descriptor + 1))
 done
-exec 3<&- 4<&- 5<&- 6<&- 7<&-
+exec 3<&- 4<&- 5<&- 6<&- 7<&- 8<&-
 cd /run/site
 
 # The machine's root becomes the root of the user namespace only now. Other users are there already.

@@ -12,6 +12,7 @@ mod nat;
 mod pods;
 mod several;
 mod stack;
+mod strangers;
 mod sweep;
 mod traffic;
 mod training;

@@ -1,8 +1,10 @@
 //! Charts of PostgreSQL and Redis with `fsGroup` and a standby scale up, move and lose a disk.
 
+use krake_model::resources::parse_quantity_millis;
+use krake_tests::apps::node;
 use krake_tests::postgres::{Load, Postgres, Redis, images};
-use krake_tests::{Testnet, refused, wait_for};
-use serde_json::Value;
+use krake_tests::{Testnet, refused, succeeded, wait_for};
+use serde_json::{Value, json};
 
 use crate::release::{Release, empty};
 use crate::{FIRST, MACHINE, SOON};
@@ -94,4 +96,54 @@ fn databases_keep_their_commits_through_a_scale_up_a_move_and_a_lost_disk() {
         postgres(net, || has_passed = other.join().is_ok());
         assert!(has_passed, "Redis has failed, see above");
     });
+}
+
+#[test]
+fn postgres_with_its_own_policy_moves_and_keeps_a_standby_where_policies_are_enforced() {
+    let _alone = MACHINE.lock();
+    let net = &Testnet::small(&[
+        "--kube=containers",
+        "--network-policies",
+        "--sites=3",
+        "--gateways",
+    ]);
+    net.run(&["import", &images().join("postgres.tar").to_string_lossy()]);
+    let mut release = Release::install(net, "pg", &[]);
+    let db = Postgres::connect(net);
+    let client = Load::start(&db);
+    release.is_refreshed();
+
+    // Each site has room for one pod, and each pod writes a row from there.
+    db.query("create table sites(name text)");
+    let machines = node(net).cluster_raw("/api/v1/nodes").stdout;
+    let machines: Value = serde_json::from_slice(&machines).unwrap();
+    let cores = machines["items"][0]["status"]["allocatable"]["cpu"]
+        .as_str()
+        .unwrap();
+    let script =
+        "sleep 5; until psql -h pg -c \"insert into sites values ('$SITE')\"; do sleep 1; done";
+    let container = json!({"name": "c", "image": "localhost/postgres:1", "command": ["sh", "-c", script],
+        "securityContext": {"runAsUser": 999},
+        "resources": {"requests": {"cpu": format!("{}m", parse_quantity_millis(cores).unwrap() * 55 / 100)}},
+        "env": [{"name": "PGPASSWORD", "value": "trial"},
+            {"name": "SITE", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}}]});
+    succeeded(
+        &node(net).kubectl_apply(&json!({"apiVersion": "batch/v1", "kind": "Job",
+        "metadata": {"name": "array", "namespace": "pg"},
+        "spec": {"completionMode": "Indexed", "completions": 9, "parallelism": 9,
+            "template": {"spec": {"restartPolicy": "Never", "containers": [container]}}}})),
+    );
+    succeeded(&node(net).kubectl(&[
+        "wait",
+        "--for=condition=complete",
+        "job/array",
+        "-n",
+        "pg",
+        "--timeout=280s",
+    ]));
+    assert_eq!(db.query("select count(distinct name) from sites"), "3");
+
+    release.moves_to_its_standby();
+    db.assert_has(&client.commits_again());
+    release.is_refreshed();
 }

@@ -33,8 +33,10 @@ const EXPLANATION_TRIES: usize = 15;
 /// Whether the user has confirmed an irreversible change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Consent {
-    /// Confirmed by --yes; or there is no terminal, and a script is taken at its word.
+    /// Confirmed by --yes.
     Given,
+    /// There is no terminal. Most commands take a script at its word.
+    Assumed,
     /// The user must be asked.
     Open,
     /// A confirmation is needed, but --no-input forbids to ask.
@@ -44,7 +46,8 @@ pub enum Consent {
 impl Consent {
     const fn of(yes: bool, no_input: bool, is_watched: bool) -> Self {
         match (yes, no_input, is_watched) {
-            (true, ..) | (false, false, false) => Self::Given,
+            (true, ..) => Self::Given,
+            (false, false, false) => Self::Assumed,
             (false, true, _) => Self::Missing,
             (false, false, true) => Self::Open,
         }
@@ -326,7 +329,7 @@ impl Session {
 
     /// Whether [`Self::confirm`] depends on an answer, or fails for want of one.
     pub const fn asks(&self) -> bool {
-        !matches!(self.consent, Consent::Given)
+        !matches!(self.consent, Consent::Given | Consent::Assumed)
     }
 
     /// Asks the user to confirm `effect`, which is irreversible.
@@ -334,10 +337,21 @@ impl Session {
     /// # Errors
     /// When the user does not confirm.
     pub async fn confirm(&self, effect: &str) -> Outcome {
+        match self.consent {
+            Consent::Assumed => Ok(()),
+            _ => self.confirm_expressly(effect).await,
+        }
+    }
+
+    /// Like [`Self::confirm`], but a script needs --yes.
+    ///
+    /// # Errors
+    /// When the user does not confirm.
+    pub async fn confirm_expressly(&self, effect: &str) -> Outcome {
         let report = |message: String| Report::new(Exit::Cancelled, "cancelled", message);
         match self.consent {
             Consent::Given => Ok(()),
-            Consent::Missing => {
+            Consent::Missing | Consent::Assumed => {
                 let report = report(format!("{effect}; this needs a confirmation"));
                 Err(report.help("confirm with --yes or KRAKE_YES=1").into())
             }
@@ -419,7 +433,7 @@ mod tests {
     #[test]
     fn only_somebody_at_a_terminal_is_asked() {
         assert_eq!(Consent::of(false, false, true), Consent::Open);
-        assert_eq!(Consent::of(false, false, false), Consent::Given);
+        assert_eq!(Consent::of(false, false, false), Consent::Assumed);
         for is_watched in [true, false] {
             assert_eq!(Consent::of(true, false, is_watched), Consent::Given);
             assert_eq!(Consent::of(true, true, is_watched), Consent::Given);

@@ -152,7 +152,7 @@ pub(super) async fn run(
             .out(&format!("namespace/{name} purged (dry run)"));
     }
     session
-        .confirm("all of this is deleted with its data, which cannot be undone")
+        .confirm_expressly("all of this is deleted with its data, which cannot be undone")
         .await?;
     let (deadline, mut told) = (Instant::now() + timeout, BTreeSet::new());
     while let Some(first) = left.first() {

@@ -188,16 +188,20 @@ impl Inner {
             if LEFT_BEHIND.contains(&kind.as_str()) || !self.cluster.is_stored(api_version, kind) {
                 continue;
             }
-            let (resource, _) = self.cluster.resource(api_version, kind).await?;
+            // A custom kind may have been removed in the meantime.
+            let (resource, _) = match self.cluster.resource(api_version, kind).await {
+                Err(error) if error.code == Code::Unsupported => continue,
+                found => found?,
+            };
             let api = self.api(&resource, namespace.metadata.name.as_deref());
             let params = ListParams::default().labels(&others);
-            let list = match call(&resource.plural, api.list_metadata(&params)).await {
+            let list = match call_unless(404, &resource.plural, api.list_metadata(&params)).await {
                 Err(error) if !error.code.is_temporary() => {
                     return Ok(Some(format!("any {kind}, which the node cannot list")));
                 }
                 list => list?,
             };
-            let mut items = list.items.into_iter();
+            let mut items = list.into_iter().flat_map(|list| list.items);
             let found = items.find(|one| {
                 let name = one.metadata.name.as_deref().unwrap_or_default();
                 !(kind == "ServiceAccount" && ACCOUNTS.contains(&name))

@@ -24,6 +24,8 @@ pub(crate) const NUMBER: &str = "KRAKE_EPOCH";
 const RETENTION: &str = "persistentVolumeClaimRetentionPolicy";
 /// The field manager of everything here, so that the manifests' owner is another one.
 const MANAGER: &str = "krake-lease";
+/// The value of [`STOPPED`] for a CronJob whose missed runs are not made up for.
+pub(crate) const SKIPPING: &str = "skipping";
 /// How many objects are changed at the same time.
 const AT_ONCE: usize = 8;
 /// The most pods of a `StatefulSet` that are ended at once. Its controller ends the others.
@@ -222,6 +224,24 @@ pub(crate) async fn halt(
         }
     })
     .await
+}
+
+/// Marks the stopped CronJobs among these objects, so that only the latest missed run will start.
+pub(crate) async fn skip_runs(
+    cluster: &Cluster,
+    (uid, namespace): (AppUid, &str),
+    objects: &[ObjectRef],
+) -> Result<(), BackendError> {
+    let patch = Patch::Merge(json!({"metadata": {"annotations": {STOPPED: SKIPPING}}}));
+    for object in objects.iter().filter(|it| it.has_kind(JobKind::CronJob)) {
+        if let Some((api, cron)) = find(cluster, uid, namespace, object).await?
+            && (cron.view().annotation(STOPPED)).is_some_and(|mark| mark != SKIPPING)
+        {
+            let what = format!("stopping {object}");
+            write(&what, api.patch(&object.name, &merging(), &patch)).await?;
+        }
+    }
+    Ok(())
 }
 
 /// The names of the pods that a `StatefulSet` has, or had before it was stopped.

@@ -32,6 +32,7 @@ impl Inner {
         ledgers.retain(|ledger| ledger.namespace == place);
         for ledger in &ledgers {
             leases::stop(&self.cluster, ledger.uid, place, &ledger.objects).await?;
+            leases::skip_runs(&self.cluster, (ledger.uid, place), &ledger.objects).await?;
         }
         let quota = json!({"apiVersion": QUOTA.0, "kind": QUOTA.1,
             "metadata": {"name": NAME, "labels": {CLOSING_LABEL: "true"}},

@@ -7,6 +7,7 @@
 //! Runs that must not overlap start one by one.
 
 use krake_driver::{BackendError, Code};
+use krake_model::keys::STOPPED;
 use krake_model::{AppUid, Timestamp, Viewed as _};
 use krake_workload::jobs::next_run;
 use krake_workload::list;
@@ -19,6 +20,7 @@ use tracing::warn;
 use super::waiting::as_starter;
 use crate::backend::Inner;
 use crate::cluster::{call, call_unless, write};
+use crate::leases::SKIPPING;
 use crate::ledger::ObjectRef;
 
 /// With more missed times, only the latest one runs. Kubernetes calls that many "too many".
@@ -49,6 +51,7 @@ fn missed(cron: &Value, now: Timestamp) -> Vec<Missed> {
     let (count, deadline) = (runs.len(), cron["spec"]["startingDeadlineSeconds"].as_u64());
     runs.retain(|run| {
         count <= MISSED_MAX
+            && cron.view().annotation(STOPPED) != Some(SKIPPING)
             && deadline.is_none_or(|seconds| now.millis_since(run.due) / 1000 < seconds)
     });
     runs
@@ -220,6 +223,16 @@ mod tests {
         assert_eq!(minutes(&in_time), [12, 13]);
         let job = job_of(&cron, in_time[0]);
         assert!(job.view().name() == "bill-12" && job.view().is_owned_by(&cron));
+    }
+
+    #[test]
+    fn the_runs_that_a_suspended_namespace_has_missed_are_left_to_the_controller() {
+        for policy in ["Allow", "Forbid"] {
+            let mut cron = cron(policy);
+            cron["metadata"]["annotations"][STOPPED] = SKIPPING.into();
+            let found = plan(&cron, None, at(810));
+            assert_eq!((minutes(&found.starts), found.waits_until), (vec![], None));
+        }
     }
 
     #[test]

@@ -152,6 +152,8 @@ fn defaults_and_labels_apply(net: &Testnet) {
 fn a_suspension_stops_all_and_keeps_the_data(net: &Testnet) {
     let pods =
         || ["dresden", "stockholm"].map(|site| items(net, site, &["pods", "-n", "shop"]).len());
+    let crons_at = |site| items(net, site, &["cronjobs", "-n", "shop"]);
+    let crons = || ["dresden", "stockholm"].map(crons_at).concat();
     let claims = || items(net, "dresden", &["persistentvolumeclaims", "-n", "shop"]).pop();
     let mut db = serving_at(app("db", "100m", "carbon"), "dresden");
     db["metadata"]["namespace"] = "shop".into();
@@ -170,6 +172,12 @@ fn a_suspension_stops_all_and_keeps_the_data(net: &Testnet) {
     };
     runs();
     let claim = claims().unwrap()["metadata"]["uid"].take();
+    let pod = json!({"restartPolicy": "Never", "containers": [{"name": "c", "image": "nginx"}]});
+    let cron = json!({"apiVersion": "batch/v1", "kind": "CronJob", "metadata": {"name": "bill"},
+        "spec": {"schedule": "0 0 29 2 *", "jobTemplate": {"spec": {"template": {"spec": pod}}}}});
+    let path = "/apis/batch/v1/namespaces/shop/cronjobs";
+    succeeded(&node(net).request(Method::POST, path, Some(&cron)));
+    wait_for("a site has the CronJob", SOON, || crons().pop());
 
     succeeded(&ctl(net, "namespace suspend shop --reason unpaid"));
     wait_for("all pods have stopped", SOON, || {
@@ -184,6 +192,14 @@ fn a_suspension_stops_all_and_keeps_the_data(net: &Testnet) {
     db["metadata"]["name"] = "other".into();
     refused(&ctl_with(net, "apply", &db), &["is suspended"]);
     answers(net, "dresden", HOST, "site stockholm");
+    let mark = crons()[0]["metadata"]["annotations"]["krake.dev/stopped"].clone();
+    assert_eq!(mark, "skipping");
+    succeeded(&node(net).request(Method::DELETE, &format!("{path}/bill"), None));
+    wait_for("a deleted object goes", SOON, || {
+        let is_listed = node(net).get(&["cronjobs", "bill", "-n", "shop"]).is_some();
+        (!is_listed && crons().is_empty()).then_some(())
+    });
+    assert_eq!(pods(), [0, 0]);
 
     succeeded(&ctl(net, "namespace resume shop"));
     runs();
@@ -219,6 +235,8 @@ fn a_customer_proves_its_names_gets_defaults_is_suspended_and_is_removed() {
         ];
         all.iter().all(|it| listed.contains(it)).then_some(())
     });
+    succeeded(&ctl(net, "namespace suspend shop"));
+    answers(net, "stockholm", "a.example.net", "503");
     refused(&ctl(net, "namespace purge shop"), &["--yes"]);
     succeeded(&ctl(net, "namespace purge shop --yes --timeout 90s"));
     refused(

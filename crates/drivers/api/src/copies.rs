@@ -308,6 +308,15 @@ pub trait Copies: Send + Sync {
     /// [`Observed::objects`].
     async fn apply(&self, workload: &Workload) -> Result<(), BackendError>;
 
+    /// Removes the plain objects that this version of a workload lacks, and starts nothing. The
+    /// node calls it instead of [`Copies::apply`] while the namespace is suspended. Idempotent.
+    ///
+    /// # Errors
+    /// [`Code::Busy`] while an object is still being removed.
+    async fn prune(&self, _workload: &Workload) -> Result<(), BackendError> {
+        Ok(())
+    }
+
     /// Starts a Job that waits, or lets one that runs have more pods. It keeps `plan` for
     /// [`TimedJob::started`]. The node does not call it during an apply of the application.
     ///

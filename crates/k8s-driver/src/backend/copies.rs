@@ -142,6 +142,12 @@ impl Copies for KubernetesBackend {
         result
     }
 
+    async fn prune(&self, workload: &Workload) -> Result<(), BackendError> {
+        let inner = &self.inner();
+        inner.load().await?;
+        inner.prune_plain(&*self.rendered(workload)?).await
+    }
+
     async fn start_job(
         &self,
         uid: AppUid,

@@ -219,6 +219,35 @@ impl Inner {
             .map_or(Ok(()), Err)
     }
 
+    /// Removes the objects that were dropped, and applies none.
+    pub(super) async fn prune_plain(&self, workload: &Workload) -> Result<(), BackendError> {
+        let ledger = (self.known.lock().get(&workload.uid)).map(|known| known.ledger.clone());
+        let Some(ledger) = ledger.filter(|_| is_plain(workload)) else {
+            return Ok(());
+        };
+        let is_listed = |manifest: &&Value| {
+            ObjectRef::of(manifest).is_some_and(|it| ledger.objects.iter().any(|one| one.is(&it)))
+        };
+        let mut chart = Chart::default();
+        (chart.plain).extend(workload.components.iter().filter(is_listed));
+        if ledger.epoch == workload.epoch && chart.plain.len() == ledger.objects.len() {
+            return Ok(());
+        }
+        let result = async { self.prune(self.begin(workload, &chart).await?).await }.await;
+        let mut known = self.known.lock();
+        let Some(entry) = known.get_mut(&workload.uid) else {
+            return result.map(drop);
+        };
+        entry.applying = false;
+        let (ledger, going) = result?;
+        entry.ledger.objects = ledger.objects;
+        self.names.lock().note(&entry.ledger);
+        going.first().map_or(Ok(()), |object| {
+            let message = format!("{object} is still being removed");
+            Err(BackendError::new(Code::Busy, message))
+        })
+    }
+
     fn take_outcomes(
         &self,
         entry: &mut Known,

@@ -451,8 +451,9 @@ impl Copies {
                 return Some(self.context.queue.backoff(app));
             }
         }
-        if answer.is_ok() && self.report_suspension(backend, assignment, observed) {
-            return None;
+        let suspension = backend.suspended.lock().get(&app.namespace).cloned();
+        if let Some(why) = suspension.filter(|_| answer.is_ok()) {
+            return self.keep_suspended(backend, &run, why).await;
         }
         let is_new = matches!(answer, Ok((_, None)));
         if self.gateways.awaits_names(backend, app)
@@ -487,25 +488,25 @@ impl Copies {
         }
     }
 
-    /// Reports that the namespace of a copy is suspended. Returns whether it is.
-    fn report_suspension(
+    /// Removes what the users of a suspended namespace have deleted, and reports the suspension.
+    async fn keep_suspended(
         &self,
         backend: &SiteBackend,
-        assignment: &Assignment,
-        observed: Option<&Observed>,
-    ) -> bool {
-        let Some(why) = backend
-            .suspended
-            .lock()
-            .get(&assignment.app.namespace)
-            .cloned()
-        else {
-            return false;
-        };
-        let last = (self.outbox).last(&(assignment.uid, backend.name.clone()), CopyReport::clone);
-        let reports = self.context.reports(assignment);
-        self.outbox.note(reports.suspended(observed, last, why));
-        true
+        run: &Run,
+        why: String,
+    ) -> Option<Duration> {
+        let (assignment, app) = (&run.assignment, &run.assignment.app);
+        let is_newest =
+            !self.assignments.is_catching_up(app) && self.assignments.is_newest(assignment);
+        let is_pruned = is_newest && backend.driver.prune(&self.workload(run)).await.is_ok();
+        let observed = backend.driver.observe_one(assignment.uid).await;
+        if let Ok(observed) = &observed {
+            let copy = (assignment.uid, backend.name.clone());
+            let last = self.outbox.last(&copy, CopyReport::clone);
+            let reports = self.context.reports(assignment);
+            (self.outbox).note(reports.suspended(observed.as_ref(), last, why));
+        }
+        (!is_pruned || observed.is_err()).then(|| self.context.queue.backoff(app))
     }
 
     /// Reports a copy that is as assigned, with the origin of its data. Returns the pause before
@@ -543,6 +544,25 @@ impl Copies {
         pause.into_iter().chain(retry).chain(parking).min()
     }
 
+    /// What the backend is to run.
+    fn workload(&self, run: &Run) -> Workload {
+        let assignment = &run.assignment;
+        let (app, uid) = (&assignment.app, assignment.uid);
+        Workload {
+            exclusive: self.leases.number(&uid),
+            pause_token: run.has_standby.then(|| self.movers.pause_token(uid)),
+            is_copied: run.is_copied,
+            is_sealed: self.context.federation.seals.get(&app.namespace).is_some(),
+            earlier_uses: self.context.earlier_uses(app, &assignment.manifests),
+            jobs: self.jobs.orders(run),
+            finished: self.jobs.finished(assignment),
+            parked: run.continuation.parked.clone().unwrap_or_default(),
+            rollouts: run.continuation.rollouts.clone(),
+            schedules: run.continuation.schedules.clone(),
+            ..workload_of(assignment)
+        }
+    }
+
     /// Applies an assignment. `before` is the state of the copy until now.
     async fn apply(
         &self,
@@ -556,23 +576,7 @@ impl Copies {
             self.storage
                 .prepare_volumes(backend, run, before.is_none())
                 .await?;
-            let exclusive = self.leases.number(&uid);
-            backend
-                .driver
-                .apply(&Workload {
-                    exclusive,
-                    pause_token: run.has_standby.then(|| self.movers.pause_token(uid)),
-                    is_copied: run.is_copied,
-                    is_sealed: self.context.federation.seals.get(&app.namespace).is_some(),
-                    earlier_uses: self.context.earlier_uses(app, &assignment.manifests),
-                    jobs: self.jobs.orders(run),
-                    finished: self.jobs.finished(assignment),
-                    parked: run.continuation.parked.clone().unwrap_or_default(),
-                    rollouts: run.continuation.rollouts.clone(),
-                    schedules: run.continuation.schedules.clone(),
-                    ..workload_of(assignment)
-                })
-                .await
+            backend.driver.apply(&self.workload(run)).await
         };
         let error = applied.await.err();
         backend.machine(uid, |machine| {

@@ -69,7 +69,9 @@ pub(super) async fn a_plain_role_that_is_forbidden_stops_no_other(site: Site) ->
     for manifest in &mut workload.components {
         manifest["metadata"]["annotations"] = json!({"krake.dev/object": "u"});
     }
-    backend.admit(&workload).await?;
+    // Only a copy that has to come here may lose its Role.
+    refused(backend.admit(&workload).await, Code::Forbidden, &["labels"])?;
+    backend.admit_failover(&workload).await?;
     apply(&backend, &workload).await?;
     let seen = ready(&backend, workload.uid).await?;
     for (kind, plural) in [("Role", "roles"), ("RoleBinding", "rolebindings")] {

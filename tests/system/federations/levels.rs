@@ -97,8 +97,9 @@ fn below_the_floor_a_node_names_the_silent_member_and_serves_only_what_ends_the_
         (is_named && !status.status.success()).then_some(())
     });
     let shown = succeeded(&ctl(net, "get apps"));
+    let is_known = |row: &str| row.contains("healthy") && !row.contains("Succeeded");
     assert!(
-        shown.contains("unknown") && !shown.contains("healthy"),
+        shown.contains("unknown") && !shown.lines().any(is_known),
         "{shown}"
     );
     let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "new"}});

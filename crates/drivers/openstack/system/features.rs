@@ -120,7 +120,7 @@ pub async fn closing(cloud: &Cloud) -> Result<()> {
     ensure!(cloud.server("closed").await? == server);
     delete(driver, &app).await?;
     until("the group of the namespace is removed", async || {
-        driver.tidy().await?;
+        driver.collect_garbage().await?;
         Ok(cloud.leftovers().await?.is_empty())
     })
     .await

@@ -6,6 +6,7 @@
 
 mod places;
 mod server;
+mod websocket;
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -13,7 +14,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use axum::{Extension, Router};
+use axum::{Extension, Router, middleware};
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, KeyUsagePurpose,
 };
@@ -270,7 +271,9 @@ pub async fn serve_socket(
 
 fn server(router: Router, limit: ConnectionLimit, stop: CancellationToken) -> Server {
     Server {
-        router: router.layer(Extension(Stopping(stop.clone()))),
+        router: router
+            .layer(middleware::from_fn(websocket::offer))
+            .layer(Extension(Stopping(stop.clone()))),
         limit,
         head_time: HEAD_TIME,
         write_time: WRITE_TIME,

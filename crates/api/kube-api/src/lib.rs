@@ -41,4 +41,4 @@ pub use crate::store::{
     Event, EventKind, EventLog, Freshness, LazyObject, Listing, MemoryStore, Room, Scope,
     Staleness, Store,
 };
-pub use crate::write::{finalizers, marked};
+pub use crate::write::{finalizers, marked, take_back};

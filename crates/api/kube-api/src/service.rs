@@ -172,8 +172,12 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    /// An object without what the client may not see. `None` if it may see all of it.
-    fn hidden(&self, object: &Value) -> Option<Value> {
+    pub(crate) const fn hides(&self) -> bool {
+        self.hide.is_some()
+    }
+
+    /// An object as the client sees it. `None` if it sees the stored one.
+    pub(crate) fn hidden(&self, object: &Value) -> Option<Value> {
         self.hide.as_ref().and_then(|Hide(hide)| hide(object))
     }
 

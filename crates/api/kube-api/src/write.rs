@@ -5,6 +5,7 @@ mod delete;
 mod patch;
 mod races;
 pub(crate) mod scale;
+mod shown;
 
 use std::sync::Arc;
 
@@ -19,6 +20,7 @@ pub(crate) use self::delete::delete;
 pub use self::delete::{finalizers, marked};
 use self::patch::patched;
 use self::races::Races;
+pub use self::shown::take_back;
 use crate::error::{ApiError, Cause};
 use crate::json::{DEPTH_MAX, depth, fields_except, too_deep};
 use crate::kinds::Kind;
@@ -261,7 +263,7 @@ pub(crate) async fn change(
     service: &Service,
     target: &Target,
     query: &Query,
-    change: Change,
+    mut change: Change,
     writer: &Writer,
 ) -> Result<(Done, Option<Arc<Value>>), ApiError> {
     let name = target.name.as_deref().unwrap_or_default();
@@ -282,6 +284,7 @@ pub(crate) async fn change(
             .get(&target.kind, namespace, name, Freshness::Latest)
             .await?;
     }
+    shown::without_shown(service, target, &mut change).await;
     let known = is_sent_back(service, target, &change).await;
     let (change, warnings) = match prepare(service, target, query, change, known) {
         Ok(prepared) => prepared,
@@ -448,7 +451,8 @@ async fn update(
 ) -> Result<Done, ApiError> {
     let kind = &target.kind;
     let mut change_warnings = Vec::new();
-    let mut object = patched(kind.schema.as_ref(), change, old, writer, query)?;
+    let shown = |old: &Value| target.hidden(old);
+    let mut object = patched(kind.schema.as_ref(), change, old, shown, writer, query)?;
     check_type(kind, &object).map_err(|error| match change {
         Change::Merge(_) | Change::Json(_) | Change::Strategic(_) => {
             patched_type(kind, &object).unwrap_or_else(|| malformed_patch(error))

@@ -1,11 +1,13 @@
-//! What a node adds to a stored Job or Pod whenever it shows one, and removes again from a write.
+//! What a node adds to a stored Job or Pod whenever it shows one, and removes again from a copy.
 //!
 //! These values are not stored, so no leader sends them to a site, and no digest depends on them.
 
 use krake_model::Viewed as _;
-use krake_model::keys::{APP_LABEL, OBJECT, ORIGIN, PART, SITE, SITE_LABEL, SITES};
+use krake_model::keys::{APP_LABEL, OBJECT, ORIGIN, PART, SITE, SITE_LABEL, SITES, is_reserved};
 use krake_workload::shipped::{has_ended, origin};
 use serde_json::{Value, json};
+
+use crate::reflect::HASH;
 
 /// The labels with the UID of a pod's Job. The first one selects the pods.
 pub const JOB_UIDS: [&str; 2] = ["batch.kubernetes.io/controller-uid", "controller-uid"];
@@ -94,6 +96,33 @@ pub fn new_pod(pod: &mut Value) {
     }
 }
 
+/// Prepares a Service for the catalog. `kubectl expose pod` copies the labels of a shown pod, of
+/// which some are missing at its site, or have another value after a move.
+///
+/// # Errors
+/// Why no selector is left.
+pub fn service(service: &mut Value) -> Result<(), &'static str> {
+    let is_unstable = |key: &str| {
+        is_reserved(key)
+            || JOB_UIDS.contains(&key)
+            || [HASH, "controller-revision-hash"].contains(&key)
+    };
+    for at in ["/metadata/labels", "/spec/selector"] {
+        if let Some(Value::Object(labels)) = service.pointer_mut(at)
+            && labels.contains_key(APP_LABEL)
+            && labels.contains_key(SITE_LABEL)
+        {
+            labels.retain(|key, _| !is_unstable(key));
+            if labels.is_empty() && at == "/spec/selector" {
+                return Err(
+                    "the pod has no labels of its own: give it one with `kubectl label pod`",
+                );
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Gives a stored Pod the spec and the marks of the pod that runs it at a site. Its status stays
 /// that of its version, unless the site is silent, or the catalog `is_behind`.
 pub fn pod(stored: &mut Value, running: &Value, is_behind: bool) {
@@ -115,37 +144,10 @@ pub fn pod(stored: &mut Value, running: &Value, is_behind: bool) {
     }
 }
 
-/// Removes from an object or a patch what its client has only sent back from `shown`.
-pub fn take_back(written: &mut Value, shown: &Value, stored: &Value) {
-    if shown == stored {
-        return;
-    }
-    match written {
-        same if same == shown => *same = stored.clone(),
-        Value::Object(fields) => fields.retain(|key, value| {
-            let was_null = value.is_null();
-            take_back(value, &shown[key], &stored[key]);
-            let is_emptied = stored[key].is_null() && shown[key] != *value && *value == json!({});
-            was_null || !value.is_null() && !is_emptied
-        }),
-        Value::Array(items) => items.retain_mut(|item| {
-            let [shown, stored] = [shown, stored].map(|list| {
-                let mut all = list.as_array().into_iter().flatten();
-                let is_it = |other: &&Value| match item.get("name") {
-                    Some(name) => other["name"] == *name && other["mountPath"] == item["mountPath"],
-                    None => *other == item,
-                };
-                all.find(is_it).unwrap_or(&Value::Null)
-            });
-            take_back(item, shown, stored);
-            !item.is_null()
-        }),
-        _ => {}
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use krake_kube_api::take_back;
+
     use super::*;
 
     fn stored_job(labels: &Value) -> Value {
@@ -194,22 +196,23 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_is_written_back_without_what_its_cluster_has_added() {
-        let (own, token) = (
-            json!({"name": "a", "mountPath": "/a"}),
-            json!({"name": "token"}),
-        );
-        let stored = json!({"containers": [{"name": "c", "image": "1", "volumeMounts": [own]}]});
-        let shown = json!({"nodeName": "n", "tolerations": [{"key": "not-ready"}], "containers":
-            [{"name": "c", "image": "1", "imagePullPolicy": "Always", "volumeMounts": [own, token]}]});
-        let (mut written, mut wanted) = (shown.clone(), stored.clone());
-        written["tolerations"] = json!([{"key": "not-ready"}, {"key": "own"}]);
-        wanted["tolerations"] = json!([{"key": "own"}]);
-        for pod in [&mut written, &mut wanted] {
-            (pod["containers"][0]["image"], pod["removed"]) = ("2".into(), Value::Null);
+    fn a_service_for_a_shown_pod_selects_it_at_any_site() {
+        let own = json!({"app": "web"});
+        let mut labels = own.clone();
+        for key in [APP_LABEL, SITE_LABEL, HASH, JOB_UIDS[0]] {
+            labels[key] = "shown".into();
         }
-        take_back(&mut written, &shown, &stored);
-        assert_eq!(written, wanted);
+        let mut exposed = json!({"metadata": {"labels": labels}, "spec": {"selector": labels}});
+        assert!(service(&mut exposed).is_ok());
+        assert_eq!(
+            exposed,
+            json!({"metadata": {"labels": own}, "spec": {"selector": own}})
+        );
+
+        let mut bare = json!({"spec": {"selector": {APP_LABEL: "objects", SITE_LABEL: "oslo"}}});
+        assert!(service(&mut bare).is_err());
+        let mut written = json!({"spec": {"selector": {HASH: "own"}}});
+        assert!(service(&mut written).is_ok() && written["spec"]["selector"][HASH] == "own");
     }
 
     #[test]

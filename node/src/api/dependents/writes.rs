@@ -1,4 +1,4 @@
-//! Writes: to the catalog without what a node has only shown, and to dependents at their sites.
+//! Writes to the catalog, and to dependents at their sites.
 //!
 //! Each request to a site names the UID of its object, so it never reaches a later one of the same
 //! name (I13).
@@ -11,25 +11,23 @@ use axum::Json;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::{IntoResponse as _, Response};
-use http::{HeaderValue, Method, StatusCode, header};
+use http::{StatusCode, header};
 use krake_access::audit::Record;
 use krake_access::rbac::Wanted;
 use krake_driver::DependentKind;
 use krake_kube_api::selector::{FieldSelector, LabelSelector};
 use krake_kube_api::service::asked::Hide;
-use krake_kube_api::service::body::{delete_options_of, parse_body, read_bytes};
+use krake_kube_api::service::body::{delete_options_of, read_bytes};
 use krake_kube_api::service::failure;
-use krake_node_objects::plain::jobs;
-use krake_plain::shown::take_back;
-use krake_workload::shipped::has_ended;
-
-use krake_kube_api::{ApiError, Cause, Freshness, Store as _};
+use krake_kube_api::{ApiError, Cause};
 use krake_model::Viewed as _;
 use krake_node_catalog::kinds::access::QUOTAS;
 use krake_node_catalog::{records, volumes};
+use krake_node_objects::plain::jobs;
 use krake_node_objects::store::write_error;
 use krake_node_site::dependents::Origin;
 use krake_node_site::pods::{Order, require_controller};
+use krake_workload::shipped::has_ended;
 use serde_json::Value;
 
 use super::{Call, parameter, parameters, with_warnings};
@@ -76,6 +74,13 @@ fn deletion_of(options: &Value, object: &Value) -> Result<Order, ApiError> {
     })
 }
 
+/// Whether a write leaves all that a client can change of an object as it is.
+fn is_unchanged(old: &Value, new: &Value) -> bool {
+    let metadata = ["annotations", "finalizers", "labels", "ownerReferences"];
+    let is_same = |field: &&str| old["metadata"][field] == new["metadata"][field];
+    old["spec"] == new["spec"] && metadata.iter().all(is_same)
+}
+
 /// The size to which a client changes a claim. `None` if it changes nothing.
 fn growth_of(old: &Value, new: &Value) -> Result<Option<String>, Cause> {
     let rest = |claim: &Value| {
@@ -119,7 +124,10 @@ impl Call<'_> {
             return Ok(self.by_catalog(request).await);
         }
         if self.is_stored().await {
-            let request = self.without_shown(request).await?;
+            if self.is_for_pods() && verb != "delete" {
+                // The client may send back fields of the pod at its site.
+                self.refresh().await;
+            }
             return Ok(self.by_catalog(request).await);
         }
         let warnings = self.refresh().await;
@@ -163,9 +171,13 @@ impl Call<'_> {
                 }
             }
             (_, DependentKind::Claim) => self.grow(&origin, &object, request).await,
-            (_, DependentKind::Job) => Err(ApiError::method_not_allowed(format!(
-                "Job `{name}` belongs to a controller at its site, such as a CronJob: change that, or delete the Job"
-            ))),
+            (_, DependentKind::Job) => match self.try_on(&object, request).await {
+                Ok(wanted) if is_unchanged(&object, &wanted) => Ok(Json(object).into_response()),
+                Ok(_) => Err(ApiError::method_not_allowed(format!(
+                    "Job `{name}` belongs to a controller at its site, such as a CronJob: change that, or delete the Job"
+                ))),
+                Err(refusal) => Ok(*refusal),
+            },
             (_, DependentKind::Pod) => self.amend(&object, request).await,
         }
     }
@@ -183,41 +195,6 @@ impl Call<'_> {
         job.is_some_and(|(job, _)| {
             has_ended(&job) || !containers.is_empty() && containers.iter().all(has_exited)
         })
-    }
-
-    /// Removes from a write to the catalog what its client has only sent back.
-    async fn without_shown(self, request: Request) -> Result<Request, ApiError> {
-        if self.asked.verb == "delete" || self.mirror.of == DependentKind::Claim {
-            return Ok(request);
-        }
-        if self.is_for_pods() {
-            self.refresh().await;
-        }
-        let ((namespace, name), (mut head, body)) = (self.names(), request.into_parts());
-        let (store, bytes) = (&self.shared.parts.store, read_bytes(body).await?);
-        let stored = store
-            .get(&self.mirror.kind, Some(namespace), name, Freshness::Any)
-            .await;
-        // The catalog answers all errors.
-        let (Ok(stored), Ok(mut written @ Value::Object(_))) = (
-            stored,
-            parse_body(&head.headers, bytes.clone().into()).await,
-        ) else {
-            return Ok(Request::from_parts(head, bytes.into()));
-        };
-        let (mut shown, sent) = (Value::clone(&stored), written.clone());
-        self.mirror
-            .complete(&mut shown, self.running().await.as_ref());
-        take_back(&mut written, &shown, &stored);
-        if written == sent {
-            return Ok(Request::from_parts(head, bytes.into()));
-        } else if head.method == Method::PUT {
-            head.headers.insert(
-                header::CONTENT_TYPE,
-                HeaderValue::from_static("application/json"),
-            );
-        }
-        Ok(Request::from_parts(head, written.to_string().into()))
     }
 
     /// What a request would make of a mirrored object, whatever kind of patch it is.

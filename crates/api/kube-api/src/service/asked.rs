@@ -13,9 +13,9 @@ use super::query::Query;
 use super::{Service, segments};
 use crate::selector::FieldSelector;
 
-/// A request extension that removes from objects what the client may not see. The function returns
-/// `None` for an object that has nothing to hide. Selectors see what the client sees.
-/// A list leaves out an object for which it returns `null`.
+/// A request extension that removes from objects what the client may not see, or adds what is not
+/// stored. The function returns `None` for an object that it leaves as it is. Selectors and writes
+/// see what the client sees. A list leaves out an object for which it returns `null`.
 #[derive(Clone)]
 pub struct Hide(pub Arc<Hider>);
 

@@ -4,6 +4,7 @@ use json_patch::{Patch, PatchOperation};
 use serde_json::Value;
 
 use super::Change;
+use super::shown::stored_form;
 use crate::error::ApiError;
 use crate::json::{DEPTH_MAX, check_paths, depth, too_deep};
 use crate::managed::{self, Writer};
@@ -20,10 +21,12 @@ const JSON_PATCH_MOVED_MAX: usize = 3 * 1024 * 1024;
 /// shifts all items after it.
 const JSON_PATCH_SHIFTED_MAX: usize = 100_000_000;
 
+/// `shown` returns an object as the client sees it, if that is not the stored form.
 pub(super) fn patched(
     schema: Option<&Value>,
     change: &Change,
     old: &Value,
+    shown: impl FnOnce(&Value) -> Option<Value>,
     writer: &Writer,
     query: &Query,
 ) -> Result<Value, ApiError> {
@@ -54,7 +57,13 @@ pub(super) fn patched(
             let patch: Patch = serde_json::from_value(patch.clone()).map_err(|error| {
                 ApiError::new(422, "Invalid", format!("not a JSON patch: {error}"))
             })?;
-            operate(with_lists(schema, old, &patch), &patch)
+            // The client has computed the patch from what it sees. Neither `test` nor `copy` may
+            // reach a hidden value.
+            match shown(old) {
+                Some(shown) => operate(with_lists(schema, &shown, &patch), &patch)
+                    .map(|patched| stored_form(patched, &shown, old)),
+                None => operate(with_lists(schema, old, &patch), &patch),
+            }
         }
         Change::Apply(object) => {
             managed::apply(schema, Some(old), object, writer, query.flag("force"))

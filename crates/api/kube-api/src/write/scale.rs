@@ -147,7 +147,7 @@ fn wanted(
             json_patch::merge(&mut scale, applied);
             scale
         }
-        _ => patched(schema, change, old, writer, query)?,
+        _ => patched(schema, change, old, |_| None, writer, query)?,
     };
     if matches!(change, Change::Strategic(_)) {
         // Ansible names the kind of the whole object, and Kubernetes accepts that.

@@ -133,6 +133,10 @@ pub(super) fn schema(catalog: &Catalog, write: &mut Write<'_>) -> Result<(), Api
         krake_plain::shown::new_job(write.object);
     } else if write.old.is_none() && write.object.view().kind() == ("", "Pod") {
         krake_plain::shown::new_pod(write.object);
+    } else if write.object.view().kind() == ("", "Service")
+        && let Err(why) = krake_plain::shown::service(write.object)
+    {
+        write.refuse(vec![Cause::new("spec.selector", why)])?;
     }
     if write.class() == Class::Plain {
         krake_kube_kinds::admit(write.kind, write.old, write.object)?;

@@ -255,6 +255,44 @@ fn invalid_jobs() -> Value {
     ])
 }
 
+/// New objects with a wrong port, probe, word or schedule, in the form of [`invalid`].
+fn invalid_values() -> Value {
+    const PATH: &str = "/spec/rules/0/http/paths/0";
+    json!([
+        ["CronJob", "/spec/schedule", "0 25 * * *"],
+        ["CronJob", "/spec/schedule", "0 0 2 * * *"],
+        ["CronJob", "/spec/schedule", "0 0 * * 7"],
+        ["CronJob", "/spec/schedule", "@every 1d"],
+        ["CronJob", "/spec/schedule", "CRON_TZ=Europe/Berlin 0 2 * * *"],
+        ["CronJob", "/spec/timeZone", "Europe/Berln"],
+        ["CronJob", "/spec/timeZone", "europe/berlin"],
+        ["CronJob", "/spec/timeZone", "Local"],
+        ["Deployment", "/spec/strategy", {"type": "Rolling"}],
+        ["Deployment", "/spec/template/spec/restartPolicy", "Never"],
+        ["Deployment", format!("{MAIN}/imagePullPolicy"), "always"],
+        ["Deployment", format!("{MAIN}/ports/0/containerPort"), 80_800],
+        ["Deployment", format!("{MAIN}/ports/0/protocol"), "HTTP"],
+        ["Deployment", format!("{MAIN}/ports/0/name"), "prometheus-metrics"],
+        ["Deployment", format!("{MAIN}/env/1/value"), "b"],
+        ["Deployment", format!("{MAIN}/readinessProbe"), {"periodSeconds": 1}],
+        ["Deployment", format!("{MAIN}/readinessProbe/tcpSocket"), {"port": 80}],
+        ["Pod", "/spec/restartPolicy", "never"],
+        ["Service", "/spec/type", "Nodeport"],
+        ["Service", "/spec/ports/0/port", 80_800],
+        ["Service", "/spec/ports/0/name", null],
+        ["Service", "/spec/ports/1/name", "http"],
+        ["PodDisruptionBudget", "/spec/maxUnavailable", 1],
+        ["PodDisruptionBudget", "/spec/minAvailable", "2"],
+        ["PodDisruptionBudget", "/spec/minAvailable", "101%"],
+        ["HorizontalPodAutoscaler", "/spec/minReplicas", 4],
+        ["PersistentVolumeClaim", "/spec/accessModes", ["RWO"]],
+        ["PersistentVolumeClaim", "/spec/accessModes", null],
+        ["PersistentVolumeClaim", "/spec/resources", null],
+        ["Ingress", format!("{PATH}/pathType"), null],
+        ["Ingress", format!("{PATH}/path"), "api"],
+    ])
+}
+
 /// Changes of immutable fields, in the form of [`invalid`].
 fn immutable() -> Value {
     json!([
@@ -447,6 +485,7 @@ async fn built_in_kinds_are_checked_and_stored_as_by_a_real_api_server() {
     for (cases, make) in [
         (invalid(), create),
         (invalid_jobs(), create),
+        (invalid_values(), create),
         (immutable(), Sample::update),
     ] {
         for case in cases.as_array().unwrap() {

@@ -1,6 +1,7 @@
 //! Checks the names, selectors and resources in an object.
 
 mod jobs;
+mod values;
 
 use std::collections::BTreeSet;
 
@@ -35,7 +36,10 @@ pub(crate) fn check(kind: &str, object: &Value) -> Vec<Cause> {
         "ReplicaSet" | "DaemonSet" => checks.workload(),
         "Job" => checks.job(),
         "CronJob" => checks.cron_job(),
-        "PodDisruptionBudget" => checks.selector("/spec/selector"),
+        "PodDisruptionBudget" => checks.budget(),
+        "HorizontalPodAutoscaler" => checks.autoscaler(),
+        "PersistentVolumeClaim" => checks.claim(),
+        "Ingress" => checks.ingress(),
         "NetworkPolicy" => checks.selector("/spec/podSelector"),
         "Service" => checks.service(),
         "ConfigMap" | "Secret" => checks.data_keys(),
@@ -53,6 +57,37 @@ impl<'a> Checks<'a> {
     fn invalid(&mut self, field: impl Into<String>, value: &str, rule: &str) {
         let message = format!("Invalid value: \"{value}\": {rule}");
         self.causes.push(Cause::new(field, message));
+    }
+
+    fn at(&self, at: &str) -> &'a Value {
+        self.object.pointer(at).unwrap_or(&Value::Null)
+    }
+
+    /// Refuses the value at a pointer if there is one, and if it breaks a rule.
+    fn refuse_if(&mut self, is_broken: bool, at: &str, rule: &str) {
+        match self.at(at) {
+            _ if !is_broken => {}
+            Value::Null => {}
+            Value::String(text) => self.invalid(field_at(at), text, rule),
+            Value::Array(_) | Value::Object(_) => {
+                let message = format!("Invalid value: {rule}");
+                self.causes.push(Cause::new(field_at(at), message));
+            }
+            other => self.invalid(field_at(at), &other.to_string(), rule),
+        }
+    }
+
+    /// Requires a value at a pointer under a condition.
+    fn require_if(&mut self, is_needed: bool, at: &str, why: &str) {
+        if is_needed && self.at(at).is_null() {
+            let cause = Cause::new(field_at(at), format!("Required value: {why}"));
+            self.causes.push(cause.because("FieldValueRequired"));
+        }
+    }
+
+    fn one_of(&mut self, at: &str, words: &[&str]) {
+        let is_other = !words.contains(&text(self.object, at));
+        self.refuse_if(is_other, at, &format!("must be {}", words.join(" or ")));
     }
 
     /// Checks the number at a pointer, if there is one.
@@ -164,6 +199,12 @@ impl<'a> Checks<'a> {
     fn strategy(&mut self) {
         for field in ["strategy", "updateStrategy"] {
             let strategy = &self.object["spec"][field];
+            let other = if field == "strategy" {
+                "Recreate"
+            } else {
+                "OnDelete"
+            };
+            self.one_of(&format!("/spec/{field}/type"), &["RollingUpdate", other]);
             if strategy.get("rollingUpdate").is_some() && strategy["type"] != "RollingUpdate" {
                 let message = "Forbidden: only the type RollingUpdate has this field; remove it \
                                with `kubectl patch` or `kubectl edit` as you change the type";
@@ -204,6 +245,12 @@ impl<'a> Checks<'a> {
             let cause = Cause::new(format!("{field}.restartPolicy"), message);
             self.causes.push(cause.because("FieldValueRequired"));
         }
+        let policies: &[&str] = match kind {
+            "Pod" => &["Always", "OnFailure", "Never"],
+            "Job" | "CronJob" => &[restarts],
+            _ => &["Always"],
+        };
+        self.one_of(&format!("{at}/restartPolicy"), policies);
         self.within(&format!("{at}/activeDeadlineSeconds"), 1, i32::MAX.into());
         self.resources(&field, object.pointer(at).unwrap_or(&Value::Null));
         let (mut volumes, mut names) = (BTreeSet::new(), BTreeSet::new());
@@ -219,6 +266,7 @@ impl<'a> Checks<'a> {
                     container,
                     &volumes,
                 );
+                self.container_values(&format!("{at}/{index}"));
             }
         }
     }
@@ -277,6 +325,7 @@ impl<'a> Checks<'a> {
         if has_address && list(spec, "/ports").is_empty() {
             self.causes.push(Cause::required("spec.ports"));
         }
+        self.service_values();
     }
 
     /// The keys become the names of files.

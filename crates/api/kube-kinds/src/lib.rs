@@ -1,8 +1,8 @@
 //! The built-in kinds of Kubernetes, for an API that is served with `krake-kube-api`.
 //!
 //! [`all`] and [`find`] give the kinds, and [`admit`] completes and checks their objects. It checks
-//! names, selectors, resources, the rules of Jobs and immutable fields, which is far less than a
-//! cluster does: the cluster that runs an object has the last word.
+//! names, selectors, resources, ports, schedules, the rules of Jobs and immutable fields. That is
+//! less than a cluster does: the cluster that runs an object has the last word.
 
 mod checks;
 pub mod columns;

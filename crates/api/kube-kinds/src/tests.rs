@@ -60,7 +60,10 @@ fn a_bound_claim_may_only_ask_for_another_size() {
     let changed = |spec: Value| written("PersistentVolumeClaim", Some(&old), &spec);
     let larger = changed(json!({"resources": {"requests": {"storage": "2Gi"}}}));
     assert_eq!(larger.unwrap()["spec"]["volumeName"], "v");
-    assert_eq!(changed(json!({"volumeName": "w"})).unwrap_err(), ["spec"]);
+    assert_eq!(
+        changed(json!({"volumeName": "w"})).unwrap_err(),
+        ["spec.resources", "spec"]
+    );
 }
 
 #[test]

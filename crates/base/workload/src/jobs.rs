@@ -21,7 +21,7 @@ use serde_json::Value;
 
 pub use self::ended::ended_on;
 pub use self::progress::{Progress, Trouble};
-pub use self::schedule::next_run;
+pub use self::schedule::{check_schedule, check_time_zone, next_run};
 pub use self::timing::{JobOutline, Schedule, Timing, known_duration};
 pub use krake_model::jobs::JobKind;
 

@@ -2,11 +2,12 @@
 //! refuses would otherwise wait for a site.
 
 use krake_kube_api::{Cause, is_domain_label, is_key};
+use krake_workload::jobs::{check_schedule, check_time_zone};
 use serde_json::Value;
 
 use super::{Checks, LABEL_MAX};
 use crate::JOB_LABELS;
-use crate::object::{field_at, list, name, number, text};
+use crate::object::{list, name, number, text};
 
 /// The most parallel pods, and the most failed indexes, of an Indexed Job. A Job with more
 /// completions than this and a limit for each index may have a tenth of it.
@@ -18,38 +19,7 @@ const EXIT_CODES_MAX: usize = 255;
 /// The longest list of indexes, in bytes.
 const INDEXES_BYTES_MAX: usize = 64 * 1024;
 
-impl<'a> Checks<'a> {
-    fn at(&self, at: &str) -> &'a Value {
-        self.object.pointer(at).unwrap_or(&Value::Null)
-    }
-
-    /// Refuses the value at a pointer if there is one, and if it breaks a rule.
-    fn refuse_if(&mut self, is_broken: bool, at: &str, rule: &str) {
-        match self.at(at) {
-            _ if !is_broken => {}
-            Value::Null => {}
-            Value::String(text) => self.invalid(field_at(at), text, rule),
-            Value::Array(_) | Value::Object(_) => {
-                let message = format!("Invalid value: {rule}");
-                self.causes.push(Cause::new(field_at(at), message));
-            }
-            other => self.invalid(field_at(at), &other.to_string(), rule),
-        }
-    }
-
-    /// Requires a value at a pointer under a condition.
-    fn require_if(&mut self, is_needed: bool, at: &str, why: &str) {
-        if is_needed && self.at(at).is_null() {
-            let cause = Cause::new(field_at(at), format!("Required value: {why}"));
-            self.causes.push(cause.because("FieldValueRequired"));
-        }
-    }
-
-    fn one_of(&mut self, at: &str, words: &[&str]) {
-        let is_other = !words.contains(&text(self.object, at));
-        self.refuse_if(is_other, at, &format!("must be {}", words.join(" or ")));
-    }
-
+impl Checks<'_> {
     /// Checks the length of a list, and returns the pointers to its allowed items.
     fn items(&mut self, at: &str, most: usize) -> Vec<String> {
         let count = list(self.object, at).len();
@@ -92,8 +62,16 @@ impl<'a> Checks<'a> {
         self.refuse_if(true, &format!("{JOB}/selector"), rule);
         let is_manual = self.at(JOB)["manualSelector"] == true;
         self.refuse_if(is_manual, &format!("{JOB}/manualSelector"), rule);
-        if text(self.object, "/spec/schedule").is_empty() {
+        let schedule = text(self.object, "/spec/schedule");
+        if schedule.is_empty() {
             self.causes.push(Cause::required("spec.schedule"));
+        } else if let Err(rule) = check_schedule(schedule) {
+            self.invalid("spec.schedule", schedule, rule);
+        }
+        if let Some(zone) = self.at("/spec/timeZone").as_str()
+            && let Err(rule) = check_time_zone(zone)
+        {
+            self.invalid("spec.timeZone", zone, rule);
         }
         self.one_of("/spec/concurrencyPolicy", &["Allow", "Forbid", "Replace"]);
         for field in [

@@ -1,7 +1,7 @@
 //! The schedule of a CronJob, in the dialect of Kubernetes' controller.
 
 use jiff::civil::{Date, DateTime};
-use jiff::tz::TimeZone;
+use jiff::tz::{TimeZone, TimeZoneDatabase};
 use krake_model::Timestamp;
 use serde_json::Value;
 
@@ -29,7 +29,7 @@ impl Field {
             number.filter(|number| (least..=most).contains(number))
         };
         let mut field = Self::default();
-        for part in text.split(',') {
+        for part in text.split(',').filter(|part| !part.is_empty()) {
             let (range, step) = match part.split_once('/') {
                 Some((range, step)) => (range, Some(step.parse().ok().filter(|step| *step > 0)?)),
                 None => (part, None),
@@ -41,6 +41,9 @@ impl Field {
                 None if step.is_some() => number(range)?..=most,
                 None => number(range)?..=number(range)?,
             };
+            if values.is_empty() {
+                return None;
+            }
             let step = step.unwrap_or(1);
             field.is_star |= is_all && step == 1;
             values.step_by(step).for_each(|at| field.bits |= 1 << at);
@@ -114,6 +117,35 @@ impl Schedule {
     }
 }
 
+/// Checks the `schedule` of a CronJob.
+///
+/// # Errors
+/// What to write instead, if no cluster accepts it.
+pub fn check_schedule(text: &str) -> Result<(), &'static str> {
+    let text = text.trim();
+    match text.strip_prefix("@every ") {
+        _ if text.contains("TZ") => Err("cannot have TZ or CRON_TZ: use the field timeZone"),
+        Some(pause) => (pause.parse::<jiff::SignedDuration>().map(drop))
+            .map_err(|_| "must have a duration in hours, minutes or seconds, such as @every 1h30m"),
+        None => Schedule::read(text).map(drop).ok_or(
+            "must be a word such as @daily, or five fields: minute (0-59), hour (0-23), \
+             day (1-31), month (1-12) and weekday (0-6)",
+        ),
+    }
+}
+
+/// Checks the `timeZone` of a CronJob. All nodes use the same database, whatever their hosts have.
+///
+/// # Errors
+/// What to write instead, if no cluster accepts it.
+pub fn check_time_zone(name: &str) -> Result<(), &'static str> {
+    match TimeZoneDatabase::bundled().get(name) {
+        // Kubernetes tells upper and lower case apart.
+        Ok(zone) if zone.iana_name() == Some(name) => Ok(()),
+        _ => Err("must be the name of a time zone, such as Europe/Berlin or UTC"),
+    }
+}
+
 /// The first run of a CronJob after a time. `None` if its schedule cannot be read, or has no run.
 ///
 /// Without `timeZone` the schedule is in UTC. If this machine does not know the zone, the answer is
@@ -175,6 +207,43 @@ mod tests {
         }
         for wrong in ["", "* * * *", "60 * * * *", "*/0 * * * *", "0 0 30 2 *"] {
             assert_eq!(next(wrong, None), None, "{wrong}");
+        }
+    }
+
+    #[test]
+    fn only_what_kubernetes_refuses_is_refused() {
+        for right in [
+            "0 0 30 2 *",
+            "0,30, * * * *",
+            "@every 1.5h",
+            "@every 90s",
+            " @daily",
+        ] {
+            assert_eq!(check_schedule(right), Ok(()), "{right}");
+        }
+        for wrong in [
+            "0 25 * * *",
+            "0 0 2 * * *",
+            "0 0 * * 7",
+            "5-1 * * * *",
+            "@reboot",
+            "@every 1d",
+            "CRON_TZ=UTC 0 2 * * *",
+        ] {
+            assert!(check_schedule(wrong).is_err(), "{wrong}");
+        }
+        for right in [
+            "UTC",
+            "Etc/UTC",
+            "GMT",
+            "Europe/Berlin",
+            "US/Eastern",
+            "Asia/Calcutta",
+        ] {
+            assert_eq!(check_time_zone(right), Ok(()), "{right}");
+        }
+        for wrong in ["", "Local", "Europe/Berln", "europe/berlin", "+01:00"] {
+            assert!(check_time_zone(wrong).is_err(), "{wrong}");
         }
     }
 

@@ -6,10 +6,13 @@
 use std::collections::BTreeMap;
 
 use krake_kube_api::Cause;
+use krake_node_catalog::kinds::plain::SERVED;
 use krake_spec::ERRORS_MAX;
 use krake_workload::possible::Content;
 use krake_workload::{offers, reserved, secrets, title};
 use serde_json::Value;
+
+use crate::store::derived;
 
 /// The faults of an application's objects, by a key that is the same wherever the fault is written.
 fn faults(application: &Value) -> BTreeMap<String, Cause> {
@@ -47,8 +50,39 @@ fn faults(application: &Value) -> BTreeMap<String, Cause> {
     faults
 }
 
+/// The values in an application's objects that no cluster accepts, by the same kind of key. A
+/// missing value does not count, because an override may give it to each site.
+fn invalid_values(application: &Value) -> BTreeMap<String, Cause> {
+    let mut faults = BTreeMap::new();
+    // The causes for a Secret would quote its values.
+    for possible in Content::of(application).objects(|kind| kind != "Secret") {
+        let object = &*possible.object;
+        let is_patch = possible.original.is_none() && possible.field.ends_with(".patch");
+        let kind = krake_plain::derived::kind_of(object).filter(|_| !is_patch);
+        let kind = kind.and_then(|plain| SERVED.iter().find(|kind| kind.plural == plain.plural));
+        let causes = kind.and_then(|kind| derived::admitted(kind, object, application).err());
+        for cause in causes.into_iter().flatten() {
+            if !matches!(cause.reason, "FieldValueRequired" | "FieldValueNotFound") {
+                let key = format!("{:.400} {} {}", title(object), cause.field, cause.message);
+                let field = format!("{}.{}", possible.field, cause.field);
+                faults.entry(key).or_insert(Cause { field, ..cause });
+            }
+        }
+    }
+    faults
+}
+
 /// The faults that the Application `new` has, and `old` had not.
 pub(crate) fn new_faults(old: &Value, new: &Value) -> Vec<Cause> {
+    added(old, new, faults)
+}
+
+/// The same for values that no cluster accepts. A plain object has passed these checks already.
+pub(crate) fn new_invalid_values(old: &Value, new: &Value) -> Vec<Cause> {
+    added(old, new, invalid_values)
+}
+
+fn added(old: &Value, new: &Value, faults: fn(&Value) -> BTreeMap<String, Cause>) -> Vec<Cause> {
     let mut found = faults(new);
     if !found.is_empty() {
         let known = faults(old);

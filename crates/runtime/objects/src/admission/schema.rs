@@ -87,6 +87,9 @@ impl Rules<'_> {
                     if is_bounded {
                         causes.extend(contents::new_faults(before, object));
                     }
+                    if is_bounded && causes.is_empty() {
+                        causes = contents::new_invalid_values(before, object);
+                    }
                 }
             }
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use krake_consensus::{Change, Entry, Listed};
-use krake_kube_api::{Kind, Scope, schema};
+use krake_kube_api::{Cause, Kind, Scope, schema};
 use krake_model::Viewed as _;
 use krake_model::application::{AppPhase, ApplicationStatus};
 use krake_model::plain::{self, PlainKind};
@@ -54,17 +54,37 @@ impl DerivedFrom {
     }
 }
 
-/// A manifest as an object. `None` if it is invalid: typed clients could not read a list with it.
-fn object(kind: &Kind, manifest: &Value, application: &Value, from: &DerivedFrom) -> Option<Value> {
-    let (mut object, schema) = (manifest.clone(), kind.schema.as_ref()?);
-    object.as_object_mut()?.remove("status");
+/// A manifest as an API server would store it.
+///
+/// # Errors
+/// Why every cluster refuses it. The list is empty if it has a version that this node cannot check.
+pub(crate) fn admitted(
+    kind: &Kind,
+    manifest: &Value,
+    application: &Value,
+) -> Result<Value, Vec<Cause>> {
+    let is_known = manifest["apiVersion"] == kind.api_version();
+    let schema = kind
+        .schema
+        .as_ref()
+        .filter(|_| is_known)
+        .ok_or_else(Vec::new)?;
+    let mut object = manifest.clone();
+    object.as_object_mut().map(|fields| fields.remove("status"));
     drop_nulls(&mut object);
     schema::prune_unknown(schema, &mut object);
-    if object["apiVersion"] != kind.api_version() || !schema::check(schema, &object).is_empty() {
-        return None;
+    let mistyped = schema::check(schema, &object);
+    if !mistyped.is_empty() {
+        return Err(mistyped);
     }
     derived::adopt(&mut object, application);
-    krake_kube_kinds::admit(kind, None, &mut object).ok()?;
+    krake_kube_kinds::admit(kind, None, &mut object).map_err(|error| error.causes)?;
+    Ok(object)
+}
+
+/// A manifest as an object. `None` if it is invalid: typed clients could not read a list with it.
+fn object(kind: &Kind, manifest: &Value, application: &Value, from: &DerivedFrom) -> Option<Value> {
+    let mut object = admitted(kind, manifest, application).ok()?;
     if let Some(status) = derived::ready_status(&object).filter(|_| from.is_ready()) {
         object["status"] = status;
     } else if kind.kind == "Job" {

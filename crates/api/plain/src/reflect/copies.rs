@@ -72,8 +72,6 @@ impl<'a> SiteCopy<'a> {
 pub(super) struct Seen<'a> {
     /// The reports of live copies that have the object.
     pub(super) live: Vec<&'a ObjectReport>,
-    /// The last reports of lost copies.
-    pub(super) lost: Vec<&'a ObjectReport>,
     /// Whether there is a live copy, and all of them have the newest generation.
     pub(super) is_current: bool,
 }
@@ -96,12 +94,12 @@ pub(super) fn seen<'a>(object: &Value, copies: &[SiteCopy<'a>]) -> Option<Seen<'
     let mut outgoing = outgoing
         .filter_map(|copy| copy.report(object))
         .filter(|report| is_current(report, object));
-    let (mut live, mut lost, mut lacks) = (Vec::new(), Vec::new(), false);
+    let (mut live, mut lacks) = (Vec::new(), false);
     for copy in copies.iter().filter(|one| one.standing == Standing::Counts) {
         let own = copy.report(object);
         let is_up = copy.state == CopyState::Ready && own.is_some();
         match (if is_up { None } else { outgoing.next() }, own) {
-            (None, own) if copy.state == CopyState::Unknown => lost.extend(own),
+            (None, _) if copy.state == CopyState::Unknown => {}
             (Some(report), _) | (None, Some(report)) => live.push(report),
             (None, None) => lacks = true,
         }
@@ -110,6 +108,5 @@ pub(super) fn seen<'a>(object: &Value, copies: &[SiteCopy<'a>]) -> Option<Seen<'
     Some(Seen {
         is_current: !lacks && !live.is_empty() && live.iter().all(has_seen),
         live,
-        lost,
     })
 }

@@ -11,21 +11,24 @@ use serde_json::{Value, json};
 use super::copies::Seen;
 use super::{CUSTOM, kind, remove};
 
-/// The numbers of pods that work. Those of a lost site count as zero.
-const READY: [&str; 4] = [
+/// The numbers of pods in the status of a workload, an autoscaler or a budget.
+const COUNTS: [&str; 19] = [
     "availableReplicas",
-    "numberAvailable",
-    "numberReady",
-    "readyReplicas",
-];
-/// The other numbers of pods.
-const COUNTS: [&str; 9] = [
+    "currentHealthy",
     "currentNumberScheduled",
     "currentReplicas",
+    "desiredHealthy",
     DESIRED,
+    "desiredReplicas",
+    "disruptionsAllowed",
+    "expectedPods",
+    "numberAvailable",
     "numberMisscheduled",
+    "numberReady",
     "numberUnavailable",
+    "readyReplicas",
     "replicas",
+    "terminatingReplicas",
     "unavailableReplicas",
     "updatedNumberScheduled",
     "updatedReplicas",
@@ -37,10 +40,11 @@ const OBSERVED: &str = "observedGeneration";
 pub(super) fn show(object: &mut Value, seen: &Seen<'_>, now: Timestamp) {
     let before = &object["status"];
     let mut status = match kind(object) {
-        "Deployment" | "StatefulSet" | "DaemonSet" => summed(object, seen, now),
+        "Deployment" | "StatefulSet" | "DaemonSet" => of_workload(object, seen, now),
+        "HorizontalPodAutoscaler" => summed(object, seen, "ScalingActive", now),
+        "PodDisruptionBudget" => summed(object, seen, "DisruptionAllowed", now),
         "Job" | "Pod" if has_ended(object) => return,
         "Job" | "Pod" => of_run(object, seen, now),
-
         CUSTOM if has_ended(object) => return,
         CUSTOM if is_web_route(object) => of_route(seen),
         CUSTOM => of_custom(object, seen, now),
@@ -94,21 +98,31 @@ fn is_settled(report: &ObjectReport) -> bool {
     !report.is_behind && counts.map(count) == [wanted; 3]
 }
 
-/// Adds up the pods. All else is from the copy that is least far.
-fn summed(object: &Value, seen: &Seen<'_>, now: Timestamp) -> Value {
-    let before = &object["status"];
-    let live = seen.live.iter().filter(|one| one.status.is_object());
-    let shown = live.clone().min_by_key(|one| is_settled(one));
-    let mut status = shown.map_or(before, |one| &one.status).clone();
-    let all = live.clone().chain(&seen.lost);
-    for key in READY.into_iter().chain(COUNTS) {
+/// Adds up the pods of the live copies. Clients compare the numbers with each other, so a lost copy
+/// counts in none. All else is from the copy that is least far, and `healthy` is the condition that
+/// needs a live copy.
+fn summed(object: &Value, seen: &Seen<'_>, healthy: &str, now: Timestamp) -> Value {
+    let live = seen.live.iter().filter(|report| report.status.is_object());
+    let shown = live.clone().min_by_key(|report| is_settled(report));
+    let mut status = shown
+        .map_or(&object["status"], |report| &report.status)
+        .clone();
+    for key in COUNTS {
         let has = |status: &Value| status.get(key).is_some();
-        if has(&status) || all.clone().any(|one| has(&one.status)) {
-            let lost = seen.lost.iter().filter(|_| !READY.contains(&key));
-            let counts = live.clone().chain(lost).map(|one| number(&one.status, key));
+        if has(&status) || live.clone().any(|report| has(&report.status)) {
+            let counts = live.clone().map(|report| number(&report.status, key));
             status[key] = counts.fold(0, u64::saturating_add).into();
         }
     }
+    if shown.is_none() {
+        withdraw(object, &mut status, healthy, now);
+    }
+    status
+}
+
+/// The sum, with the corrections that clients need to see the end of a rollout.
+fn of_workload(object: &Value, seen: &Seen<'_>, now: Timestamp) -> Value {
+    let (before, mut status) = (&object["status"], summed(object, seen, "Available", now));
     if !seen.is_current && number(before, DESIRED) > number(&status, DESIRED) {
         // A DaemonSet that wants no pods would count as ready.
         status[DESIRED] = before[DESIRED].clone();
@@ -124,9 +138,6 @@ fn summed(object: &Value, seen: &Seen<'_>, now: Timestamp) -> Value {
         if is_done && number(&status, key) > wanted {
             status[key] = wanted.into();
         }
-    }
-    if shown.is_none() {
-        withdraw(object, &mut status, "Available", now);
     }
     status
 }

@@ -84,7 +84,7 @@ fn play(objects: &mut Vec<Value>, sites: &[(Standing, CopyState, ObjectReport)])
 }
 
 #[test]
-fn a_generation_is_observed_when_all_live_copies_have_it_and_lost_ones_count_as_not_ready() {
+fn a_generation_is_observed_when_all_live_copies_have_it_and_lost_ones_do_not_count() {
     let mut objects = vec![deployment("a")];
     let mut shown = |second: (CopyState, i64)| {
         let other = (Counts, second.0, running(second.1, 2));
@@ -97,6 +97,51 @@ fn a_generation_is_observed_when_all_live_copies_have_it_and_lost_ones_count_as_
     play(&mut objects, &[(Counts, Unknown, running(2, 2))]);
     assert_eq!(objects[0]["status"]["readyReplicas"], 0);
     assert_eq!(objects[0]["status"]["conditions"][0]["status"], "False");
+}
+
+#[test]
+fn all_counters_leave_out_a_lost_copy() {
+    let cases = [
+        (
+            deployment("a"),
+            &["replicas", "updatedReplicas", "availableReplicas"][..],
+        ),
+        (
+            object("StatefulSet", &json!({})),
+            &["replicas", "currentReplicas", "readyReplicas"],
+        ),
+        (
+            object("DaemonSet", &json!({})),
+            &[
+                "desiredNumberScheduled",
+                "updatedNumberScheduled",
+                "numberAvailable",
+            ],
+        ),
+        (
+            object("HorizontalPodAutoscaler", &json!({})),
+            &["currentReplicas", "desiredReplicas"],
+        ),
+        (
+            object("PodDisruptionBudget", &json!({})),
+            &["currentHealthy", "expectedPods", "disruptionsAllowed"],
+        ),
+    ];
+    for (mut stored, counters) in cases {
+        stored["spec"]["replicas"] = 6.into();
+        let copy = |state, pods: u64| {
+            let status = Value::from_iter(counters.iter().map(|key| (*key, pods)));
+            (Counts, state, report(2, status, Value::Null))
+        };
+        let mut objects = vec![stored];
+        play(
+            &mut objects,
+            &[copy(Ready, 4), copy(Unknown, 3), copy(Ready, 2)],
+        );
+        for key in counters {
+            assert_eq!(objects[0]["status"][key], 6, "{}", objects[0]);
+        }
+    }
 }
 
 #[test]

@@ -59,22 +59,26 @@ pub struct Policy {
 impl Policy {
     /// Whether it applies to a pod behind `service`.
     pub fn protects(&self, service: &Service) -> bool {
-        service.pods.iter().any(|labels| {
-            let holds = |term: &Value| {
-                let value = term["key"].as_str().and_then(|key| labels.get(key));
-                let mut values = list(term, "values").iter();
-                let is_among = value.is_some_and(|value| values.any(|one| one == value));
-                match term["operator"].as_str() {
-                    Some("In") => is_among,
-                    Some("NotIn") => !is_among,
-                    Some("DoesNotExist") => value.is_none(),
-                    _ => value.is_some(),
-                }
-            };
-            selects(&labels_in(&self.selector["matchLabels"]), labels)
-                && list(&self.selector, "matchExpressions").iter().all(holds)
-        })
+        let mut pods = service.pods.iter();
+        pods.any(|labels| matches(&self.selector, labels))
     }
+}
+
+/// Whether a selector with `matchLabels` and `matchExpressions` selects these labels.
+pub(crate) fn matches(selector: &Value, labels: &Labels) -> bool {
+    let holds = |term: &Value| {
+        let value = term["key"].as_str().and_then(|key| labels.get(key));
+        let mut values = list(term, "values").iter();
+        let is_among = value.is_some_and(|value| values.any(|one| one == value));
+        match term["operator"].as_str() {
+            Some("In") => is_among,
+            Some("NotIn") => !is_among,
+            Some("DoesNotExist") => value.is_none(),
+            _ => value.is_some(),
+        }
+    };
+    selects(&labels_in(&selector["matchLabels"]), labels)
+        && list(selector, "matchExpressions").iter().all(holds)
 }
 
 /// The strings of a map of labels.

@@ -1,6 +1,8 @@
 //! The manifests of one site of an application: with its overrides, its share of the pods, and its
 //! name.
 
+mod budgets;
+
 use std::collections::BTreeSet;
 
 use krake_model::Viewed as _;
@@ -67,6 +69,9 @@ pub fn render(
             .filter(|_| is_divisible(source));
         if let (Some(share), Some(Value::Object(spec))) = (share, manifest.get_mut("spec")) {
             spec.insert("replicas".to_owned(), json!(share));
+        }
+        if !variant.shares.is_empty() {
+            budgets::divide(&mut manifest, manifests, &variant.shares);
         }
         name_site(&mut manifest, site);
         let metadata = &manifest["metadata"];

@@ -370,7 +370,7 @@ async fn kinds(
     scalers::convert(&mut request);
     let mirrors = &shared.parts.dependents;
     let other = match &admitted.asked {
-        Some(asked) if dependents::endpoints::is_read(&admitted, asked) => {
+        Some(asked) if dependents::endpoints::is_read(asked) => {
             return dependents::endpoints::answer(&shared, asked, request).await;
         }
         Some(asked) if asked.is_referred => Some(Arc::clone(&shared.empty)),

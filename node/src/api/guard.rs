@@ -34,6 +34,7 @@ use krake_workload::secrets;
 use parking_lot::Mutex;
 
 use super::dashboard::{events, work};
+use super::dependents::endpoints;
 use super::json::refuse;
 use super::{
     ApiState, LEAVING, REVISIONS, Shared, TRAFFIC, WHY, Way, backup, definitions, operators, seals,
@@ -125,7 +126,7 @@ fn asked_by(shared: &Shared, request: &Request) -> Option<Asked> {
 /// The right that a request for objects needs.
 fn right_for(asked: &Asked) -> Wanted {
     // There are no such objects, and the advice is for everybody who may ask what there is.
-    if asked.is_referred {
+    if asked.is_referred && !endpoints::is_read(asked) {
         return Wanted::new("get", "", "/api");
     }
     let name = asked
@@ -327,10 +328,6 @@ pub(super) async fn admit(
     if let Some(other) = other.filter(|other| !caller.may(&wanted) && caller.may(other)) {
         wanted = other;
     }
-    let of_endpoints = asked
-        .as_ref()
-        .and_then(super::dependents::endpoints::permission);
-    wanted = of_endpoints.filter(|it| caller.may(it)).unwrap_or(wanted);
     let audit = record(&shared, &peer, Some(&caller), &wanted);
     let secrets = is_for_apps(asked.as_ref()).then(|| reading_secrets(&wanted.namespace));
     let admitted = Arc::new(Admitted {

@@ -9,8 +9,8 @@ use krake_workload::list;
 use serde_json::{Value, json};
 
 /// The answer to a write. It would lose all metrics but that of the CPU.
-pub(crate) const ADVICE: &str =
-    "autoscaling/v1 can only be read here: write the autoscaler with `apiVersion: autoscaling/v2`";
+pub(crate) const ADVICE: &str = "autoscaling/v1 can only be read here: write the autoscaler with `apiVersion: autoscaling/v2`. \
+    `kubectl autoscale` tries that first, and hides its error: add `--dry-run=client -o yaml | kubectl create -f -`";
 
 /// The kind in that version.
 pub(crate) fn first_version() -> Option<Kind> {

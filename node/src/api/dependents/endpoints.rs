@@ -4,29 +4,19 @@ use std::sync::Arc;
 
 use axum::extract::Request;
 use axum::response::Response;
-use krake_access::rbac::Wanted;
 use krake_kube_api::service::asked::Asked;
 use krake_kube_api::service::failure;
-
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{revision_in, service, with_warnings};
 use crate::api::Shared;
-use crate::api::guard::Admitted;
 use crate::api::limits::hold;
 
-/// The permission to see the endpoints that a request reads. A user without it gets an empty list.
-pub(in crate::api) fn permission(asked: &Asked) -> Option<Wanted> {
-    let is_read = ["get", "list", "watch"].contains(&&*asked.verb);
-    let is_meant = asked.is_referred && ["endpoints", "endpointslices"].contains(&&*asked.resource);
-    let wanted = Wanted::new(&asked.verb, &asked.group, &asked.resource);
-    let namespace = asked.namespace.as_deref().unwrap_or_default();
-    (is_read && is_meant).then(|| wanted.of(namespace, asked.name.as_deref().unwrap_or_default()))
-}
-
-/// Whether a request reads endpoints, and may see them.
-pub(in crate::api) fn is_read(admitted: &Admitted, asked: &Asked) -> bool {
-    permission(asked).is_some_and(|wanted| wanted == admitted.wanted)
+/// Whether a request reads endpoints. They cannot be written, but they exist and need a permission.
+pub(in crate::api) fn is_read(asked: &Asked) -> bool {
+    asked.is_referred
+        && ["get", "list", "watch"].contains(&&*asked.verb)
+        && ["endpoints", "endpointslices"].contains(&&*asked.resource)
 }
 
 /// Answers such a request.

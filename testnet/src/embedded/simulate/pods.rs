@@ -21,8 +21,9 @@ use super::{Clock, Outcome, Write};
 const READY_AFTER: Duration = Duration::from_millis(30);
 /// Default run time of a pod that ends by itself.
 const RUN_TIME: Duration = Duration::from_millis(50);
-/// Time that containers need to stop.
-const END_TIME: Duration = Duration::from_millis(20);
+/// Time that containers need to stop. `kubectl delete` reads a pod twice after its deletion, and
+/// waits forever if a StatefulSet has replaced the pod in between.
+const END_TIME: Duration = Duration::from_millis(500);
 /// Annotation with the time until a pod is ready, such as `5s`.
 const READY_AFTER_ANNOTATION: &str = "testnet.krake.dev/ready-after";
 /// Annotation with the time for which a pod runs before it ends.

@@ -36,11 +36,13 @@ mod request_metrics;
 mod revisions;
 mod savings;
 pub(crate) mod scalers;
+mod scope;
 mod seals;
 pub mod server;
 mod sessions;
 mod shares;
 mod simulate;
+mod site_jobs;
 pub(crate) mod site_metrics;
 mod stakes;
 mod status;
@@ -274,6 +276,7 @@ fn guarded_routes(way: Way) -> Routes {
         ("/v1/manifests", post(manifests::read)),
         ("/v1/tokens/{id}", delete(tokens::revoke_token)),
         (LEAVING, delete(cancel_leaving)),
+        (site_jobs::PATH, get(site_jobs::list)),
         (stakes::PATH, get(stakes::show)),
         (tenancy::PATH, get(tenancy::closing)),
         ("/v1/checks", get(checks::show)),

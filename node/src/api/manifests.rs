@@ -4,6 +4,7 @@
 use axum::Json;
 use axum::extract::Request;
 use http::StatusCode;
+use itertools::Itertools as _;
 use krake_kube_api::ApiError;
 use krake_manifests::yaml::{self, Node};
 use krake_manifests::{is_of_federation, items, select};
@@ -84,6 +85,10 @@ fn applications(documents: Vec<Node>, namespace: &str, name: &str) -> Result<Val
         if document["metadata"]["namespace"].is_null() {
             document["metadata"]["namespace"] = namespace.into();
         }
+    }
+    let keys = documents.iter().map(|document| document.app_view().key());
+    if let Some(key) = keys.duplicates().next() {
+        return Err(format!("the text has the application {key} twice"));
     }
     Ok(json!({"applications": documents, "notes": notes}))
 }

@@ -2,6 +2,7 @@
 
 mod costs;
 mod dry_run;
+mod effects;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,8 +13,11 @@ use axum::response::{IntoResponse as _, Response};
 use futures::future::{OptionFuture, join_all};
 use futures::{FutureExt as _, StreamExt as _, stream};
 use http::StatusCode;
+use itertools::Itertools as _;
+use krake_answers::decisions::PlannedEffect;
 use krake_answers::health;
 use krake_answers::transfers::{activity, transfer_of};
+use krake_kube_api::ApiError;
 use krake_kube_api::error::escaped;
 use krake_kube_api::service::query::freshness;
 use krake_kube_api::service::with_staleness;
@@ -30,7 +34,7 @@ use krake_node_federation::rpc::client::ask;
 use krake_node_federation::rpc::{self, Reply, Reserve};
 use krake_node_objects::admission::traffic::traffic_warnings;
 use krake_node_objects::admission::warnings::of_effects;
-use krake_node_objects::admission::{full_names, moves, several, transfers};
+use krake_node_objects::admission::{full_names, moves, several};
 use krake_node_owner::slots;
 use krake_owner::ends;
 use krake_owner::restart::liveness_of;
@@ -83,6 +87,11 @@ pub(super) async fn plan(State(shared): State<ApiState>, request: Request) -> An
             unavailable("the metrics of the federation have just changed; try again")
         })?);
     }
+    let objects = Vec::from_iter(questions.iter().map(|question| &question.object));
+    if let Some((app, why)) = shared.parts.store.quotas.first_refusal(&objects) {
+        let text = format!("{app}, after the applications before it: {why}");
+        return Err(ApiError::forbidden(text).into());
+    }
     let answers = questions.into_iter().map(|question| {
         let parts = &shared.parts;
         answer(parts, question).boxed()
@@ -93,6 +102,7 @@ pub(super) async fn plan(State(shared): State<ApiState>, request: Request) -> An
         "decisions": Vec::from_iter(answers.iter().map(|one| &one.decision)),
         "slots": Vec::from_iter(answers.iter().map(|one| &one.slots)),
         "costs": Vec::from_iter(answers.iter().map(|one| &one.costs)),
+        "effects": Vec::from_iter(answers.iter().flat_map(|planned| &planned.effects)),
         "warnings": Vec::from_iter(answers.iter().flat_map(|one| &one.warnings)),
     })))
 }
@@ -103,6 +113,7 @@ struct Planned {
     decision: DecisionRecord,
     /// The decisions about all of several sites.
     slots: Vec<DecisionRecord>,
+    effects: Vec<PlannedEffect>,
     warnings: Vec<String>,
     costs: Costs,
     /// What would make it move. Only `why` asks for that.
@@ -387,22 +398,12 @@ async fn answer(parts: &ApiParts, mut question: Question) -> Planned {
             (&chosen, 1),
         ));
     }
-    let ends = question
-        .problem
-        .current
-        .as_ref()
-        .zip(decision.chosen.as_ref());
-    if let Some((from, to)) = ends.filter(|(from, to)| from != to) {
-        warnings.extend(transfers::of_move(
-            &question.object,
-            &question.app.status,
-            &from.site,
-            &to.site,
-        ));
-    }
+    let (effects, losses) = effects::of(&question, all, &costs);
+    warnings.extend(losses);
     warnings.extend(of_names(parts, &question, &chosen));
     let named = warnings
         .iter()
+        .unique()
         .map(|warning| escaped(&format!("{}: {warning}", app.name)));
     let moves = (question.is_why && slots.is_empty()).then(|| restricted(&question, &memory));
     let moves = OptionFuture::from(moves.map(|it| with_refusals(parts, &question, it))).await;
@@ -412,6 +413,7 @@ async fn answer(parts: &ApiParts, mut question: Question) -> Planned {
         moves: moves.and_then(|problem| alarm.or_else(|| what_would_move(&problem))),
         decision,
         slots,
+        effects,
         warnings: named.collect(),
         costs,
     }

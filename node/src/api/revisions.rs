@@ -3,9 +3,11 @@
 use axum::Json;
 use axum::extract::{RawQuery, State};
 use http::StatusCode;
+use itertools::Itertools as _;
 use krake_kube_api::service::query::freshness;
-use krake_model::{AppKey, Viewed as _};
-use krake_node_catalog::catalog::Catalog;
+use krake_model::condition::{ConditionType, EventReason, Reason};
+use krake_model::{AppKey, Timestamp, Viewed as _};
+use krake_node_catalog::catalog::{self, Catalog};
 use krake_node_catalog::kinds::spec_of;
 use krake_node_catalog::records;
 use krake_node_objects::access::Caller;
@@ -14,6 +16,7 @@ use krake_node_objects::store::history::history_of;
 use krake_spec::expose::for_earlier;
 use krake_workload::history::{History, Revision, digest_of, overrides_digest};
 use krake_workload::secrets;
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::ApiState;
@@ -30,6 +33,45 @@ fn last_ready(catalog: &Catalog, app: &AppKey, object: &Value, history: &History
             && (good.as_ref()).is_none_or(|(good, _)| good.overrides == one.overrides)
     });
     ready.map(|one| one.number)
+}
+
+/// The times of an application's events that tell whether it worked, oldest first. `true` stands
+/// for a failure.
+fn verdicts(catalog: &Catalog, app: &AppKey) -> Vec<(Timestamp, bool)> {
+    use EventReason::{Degraded, Failed, Ready, Refused, RolledBack, RolledOut};
+    let events = catalog.list(catalog.group_of(app), &records::prefix_of("events", app));
+    let verdicts = events.iter().filter_map(|(key, entry)| {
+        let event: Value = catalog::parse(key, entry)?;
+        let has_failed = match EventReason::deserialize(&event["reason"]).ok()? {
+            Ready | RolledOut => false,
+            Degraded | Failed | Refused | RolledBack => true,
+            _ => return None,
+        };
+        let time = Timestamp::deserialize(&event["lastTimestamp"]).ok()?;
+        Some((entry.modified, (time, has_failed)))
+    });
+    let verdicts = verdicts.sorted_by_key(|(order, _)| *order);
+    verdicts.map(|(_, verdict)| verdict).collect()
+}
+
+/// The numbers of the earlier revisions whose last verdict is a failure. The history has no
+/// verdicts, so a revision loses its mark with its events.
+fn failed(revisions: &[Revision], verdicts: &[(Timestamp, bool)]) -> Vec<u64> {
+    // Events have whole seconds.
+    let second = |time: Timestamp| time.as_millis() / 1000;
+    let written = |revision: &Revision| {
+        let time = Timestamp::deserialize(json!(revision.origin.created_at));
+        time.ok().map(second)
+    };
+    // Across a gap in the numbers, an event may belong to the missing revision.
+    let pairs = revisions.iter().tuple_windows();
+    let pairs = pairs.filter(|(revision, next)| revision.number + 1 == next.number);
+    let failed = pairs.filter_map(|(revision, next)| {
+        let life = written(revision)?..written(next)?;
+        let (_, has_failed) = (verdicts.iter()).rfind(|(time, _)| life.contains(&second(*time)))?;
+        has_failed.then_some(revision.number)
+    });
+    failed.collect()
 }
 
 /// Each revision has the `expose` that the application needs if it goes back to that revision.
@@ -83,6 +125,12 @@ pub(super) async fn list(
         newest.overrides.clone_from(&spec.overrides);
     }
     let ready = last_ready(catalog, &app, &object, &history);
+    let mut failed = failed(&history.revisions, &verdicts(catalog, &app));
+    let synced = ConditionType::Synced.of(&object);
+    if synced.is_some_and(|synced| synced["reason"] == Reason::RolledBack) {
+        failed.extend(history.revisions.last().map(|newest| newest.number));
+    }
+    failed.retain(|number| ready != Some(*number));
     let revisions = history.revisions.iter().map(|revision| {
         let manifests = history.manifests(revision, &spec.source.manifests);
         let expose = for_earlier(&spec, manifests.as_deref().unwrap_or(&[]), &revision.expose);
@@ -95,6 +143,7 @@ pub(super) async fn list(
         let mut shown = json!(revision);
         shown["hidden"] = hidden.is_some().into();
         shown["lastReady"] = (ready == Some(revision.number)).into();
+        shown["failed"] = failed.contains(&revision.number).into();
         let mut whole = hidden.unwrap_or(whole);
         shown["manifests"] = whole["spec"]["source"]["manifests"].take();
         shown["overrides"] = whole["spec"]["overrides"].take();
@@ -102,4 +151,22 @@ pub(super) async fn list(
         shown
     });
     Ok(Json(json!({"revisions": revisions.collect::<Vec<_>>()})))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_revision_has_failed_if_that_is_the_last_verdict_before_the_next_one() {
+        let at = |second: i64| Timestamp::from_millis(second * 1000);
+        let revisions = [(1, 0), (2, 10), (3, 20), (5, 40)].map(|(number, second)| {
+            let revision =
+                json!({"number": number, "digest": "", "manifests": [], "createdAt": at(second)});
+            serde_json::from_value::<Revision>(revision).unwrap()
+        });
+        let verdicts = [(2, true), (5, false), (15, true), (20, false), (35, true)];
+        let verdicts = verdicts.map(|(second, has_failed)| (at(second), has_failed));
+        assert_eq!(failed(&revisions, &verdicts), [2]);
+    }
 }

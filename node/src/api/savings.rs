@@ -3,7 +3,6 @@
 //! The node answers from its own replica, so it also answers while it is cut off, unless it has
 //! restarted meanwhile.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,9 +24,9 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::Semaphore;
 
-use super::ApiState;
 use super::guard::Admitted;
 use super::json::{Path, ProblemJson};
+use super::{ApiState, scope};
 
 pub(super) const PATH: &str = "/v1/report";
 pub(super) const OF_SITE: &str = "/v1/report/sites/{site}";
@@ -149,12 +148,10 @@ pub(super) async fn report(
     let listing = |namespace: &str| Wanted::new("list", GROUP, "applications").of(namespace, "");
     let of_site = |site: &str| Wanted::new("list", GROUP, APPLICATIONS_OF_SITE).of("", site);
     let may_see_site = |site: &str| admitted.caller.may(&of_site(site));
+    let names_site = wanted.site.is_some();
+    let scope = scope::of(&shared.parts.federation.catalog, &admitted.caller);
     // The operator of a site sees what all namespaces have used there.
-    let own_site = Some(shared.parts.federation.site.to_string())
-        .filter(|site| may_see_site(site) && !admitted.caller.may(&listing("")));
-    wanted.site = wanted
-        .site
-        .or(own_site.filter(|_| admitted.caller.is_shared()));
+    wanted.site = wanted.site.or(scope.only_site().map(str::to_owned));
     let is_operator = wanted.site.as_deref().is_some_and(may_see_site);
     match &wanted.namespace {
         Some(_) if is_operator => {}
@@ -162,8 +159,14 @@ pub(super) async fn report(
         None if wanted.app.is_some() => {
             return Err(ApiError::bad_request("`app` needs `namespace`, too").into());
         }
-        None => {}
+        None if is_operator => {}
+        None => scope::require_any(&scope, &admitted.caller)?,
     }
+    let is_whole = match &wanted.namespace {
+        Some(namespace) if scope.has_namespace(namespace) => true,
+        _ => names_site && is_operator,
+    };
+    let limits = scope.limits().filter(|_| !is_whole).map(str::to_owned);
     let answer = compute(&shared, period, move |federation, history| {
         let is_unknown = |site: &&String| !history.has_site(site);
         if let Some(site) = wanted.site.as_ref().filter(is_unknown) {
@@ -171,13 +174,11 @@ pub(super) async fn report(
             return ProblemJson::new(StatusCode::NOT_FOUND, "krake::unknown-site", detail)
                 .into_response();
         }
-        let mut rights = BTreeMap::<String, bool>::new();
         let runs = savings::runs(&federation.catalog, |namespace, name, place| {
             let is_at_site = is_operator && wanted.site.as_deref() == Some(site_of(place));
-            let may_list = || admitted.caller.may(&listing(namespace));
             wanted.namespace.as_ref().is_none_or(|one| one == namespace)
                 && wanted.app.as_ref().is_none_or(|one| one == name)
-                && (is_at_site || *rights.entry(namespace.to_owned()).or_insert_with(may_list))
+                && (is_at_site || scope.has_namespace(namespace) || scope.has_site(site_of(place)))
         });
         let moment = federation.moment();
         let known = moment.sites().iter().filter(|site| site.total.pods > 0);
@@ -201,7 +202,7 @@ pub(super) async fn report(
         ];
         (headers, report.to_csv()).into_response()
     });
-    Ok(answer.await?)
+    Ok(scope::with_limits(answer.await?, limits.as_deref()))
 }
 
 pub(super) async fn site(

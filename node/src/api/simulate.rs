@@ -1,50 +1,65 @@
 //! `/v1/simulate`: what would move if sites failed or their metrics changed.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use axum::Json;
 use axum::extract::{Request, State};
+use axum::response::Response;
+use axum::{Extension, Json};
 use http::StatusCode;
-use krake_access::rbac::Wanted;
+use itertools::Itertools as _;
+use krake_answers::dashboard::Scope;
+use krake_answers::effects::running_jobs;
 use krake_model::application::CopyRole;
 use krake_model::decision::Target;
-use krake_model::{AppKey, GroupId, Resources};
+use krake_model::{AppKey, GroupId, Resources, Viewed as _};
 use krake_node_catalog::catalog::Catalog;
-use krake_node_catalog::kinds::GROUP;
 use krake_node_catalog::records;
-use krake_node_objects::access::Caller;
 use krake_node_owner as owner;
 use krake_node_site::savings;
 use krake_owner::StoredApp;
 use krake_owner::slots::Slots;
 use krake_owner::status::has_completed;
-use krake_owner::what_if::{Fate, Supposed};
+use krake_owner::what_if::{Displacement, Fate, Supposed};
 use krake_owner::world::{Liveness, World};
 use krake_savings::Size;
 use krake_savings::simulation::{Change, Rates, Scenario, Simulation};
+use krake_workload::jobs::Progress;
+use krake_workload::jobs::parts::{array_of, is_part};
 use serde_json::json;
 use tokio::sync::Mutex;
 
-use super::json::{Answer, ProblemJson, body_of};
-use super::{ApiParts, ApiState};
+use super::guard::Admitted;
+use super::json::{ProblemJson, body_of};
+use super::{ApiParts, ApiState, scope};
 
 /// Why an application stays at a failed site although another one could run it.
 const NO_MAJORITY: &str =
     "most of the nodes that vote on it would be down, so nothing would be decided";
 
+/// The reason of a move for the operator of a site, who may not read decisions.
+const UNTOLD: &str = "only the users of its namespace may read why";
+
 /// Simulations run one after the other, because each can take a core for seconds.
 static TURN: Mutex<()> = Mutex::const_new(());
 
-pub(super) async fn simulate(State(shared): State<ApiState>, request: Request) -> Answer {
-    let (scenario, caller): (Scenario, _) = (body_of(request).await?, Caller::current());
+pub(super) async fn simulate(
+    State(shared): State<ApiState>,
+    Extension(admitted): Extension<Arc<Admitted>>,
+    request: Request,
+) -> Result<Response, ProblemJson> {
+    let scenario: Scenario = body_of(request).await?;
+    let scope = scope::of(&shared.parts.federation.catalog, &admitted.caller);
+    scope::require_any(&scope, &admitted.caller)?;
     let turn = TURN.lock().await;
     let work = tokio::task::spawn_blocking(move || {
         let _turn = turn;
-        run(&shared.parts, caller.as_deref(), &scenario)
+        let simulation = run(&shared.parts, &scope, &scenario)?;
+        Ok::<_, String>(scope::with_limits(Json(simulation), scope.limits()))
     });
     let problem = |status, why| ProblemJson::new(status, "krake::invalid", why);
     match work.await {
-        Ok(Ok(simulation)) => Ok(Json(json!(simulation))),
+        Ok(Ok(answer)) => Ok(answer),
         Ok(Err(why)) => Err(problem(StatusCode::UNPROCESSABLE_ENTITY, why)),
         Err(error) => Err(problem(
             StatusCode::INTERNAL_SERVER_ERROR,
@@ -54,13 +69,19 @@ pub(super) async fn simulate(State(shared): State<ApiState>, request: Request) -
 }
 
 /// An application, its slots if it has several, and its size at a site that runs all its pods.
-struct Visible {
+struct Subject {
     app: StoredApp,
     slots: Option<Slots>,
     size: Size,
+    /// The name of its Job or array, if it is the Application of a Job.
+    job: Option<String>,
+    /// Whether it has pods that draw power.
+    is_at_work: bool,
+    /// Whether the caller may list it. The others only compete for capacity.
+    is_shown: bool,
 }
 
-impl Visible {
+impl Subject {
     /// Where its copies run.
     fn targets(&self) -> Vec<&Target> {
         let slots = self.slots.iter().flat_map(|slots| slots.slots.values());
@@ -94,35 +115,81 @@ impl Visible {
         }
         let Some(slots) = &self.slots else {
             let from = self.app.active().map(|copy| copy.target.clone());
-            return vec![(from, self.size.clone(), supposed.decide(&self.app))];
+            let fate = match self.job {
+                Some(_) => self.fate_of_job(supposed),
+                None => supposed.decide(&self.app),
+            };
+            return vec![(from, self.size.clone(), fate)];
         };
         let fates = supposed.decide_slots(&self.app, slots).into_iter();
         fates
             .map(|(from, needs, fate)| (from, self.share(&needs), fate))
             .collect()
     }
+
+    /// A Job never moves for a score, so it has rules of its own.
+    fn fate_of_job(&self, supposed: &mut Supposed<'_>) -> Fate {
+        let is_hit = self.targets().into_iter().any(|at| supposed.has_failed(at));
+        let starts_once = self.app.outline.jobs.iter().any(|job| job.starts_once);
+        let stops = |why: &str| Fate::Stops(why.to_owned());
+        match supposed.decide_job(&self.app) {
+            None => Fate::Stays,
+            Some(Displacement::Waits | Displacement::Stuck) if !is_hit => Fate::Stays,
+            Some(_) if starts_once && self.is_at_work => {
+                stops("it fails, because it does not start twice")
+            }
+            Some(Displacement::Moves(to)) if self.is_at_work => {
+                Fate::Moves(to, "its running pods start over".to_owned())
+            }
+            Some(Displacement::Moves(to)) => Fate::Moves(to, "it waits there instead".to_owned()),
+            Some(Displacement::Waits) => stops("it waits for its site, or for capacity elsewhere"),
+            Some(Displacement::Stuck) => stops("no other site suits it"),
+        }
+    }
+
+    /// The reason of a move as the caller may read it, with the Jobs that move along.
+    fn told(&self, scope: &Scope, reason: &str) -> String {
+        if self.job.is_some() {
+            return reason.to_owned();
+        }
+        let may_read = scope.has_namespace(&self.app.app.namespace);
+        let reason = if may_read { reason } else { UNTOLD };
+        match running_jobs(&json!({"unready": self.app.status.unready})) {
+            Some(jobs) => format!("{reason}. It has running Jobs: {jobs}"),
+            None => reason.to_owned(),
+        }
+    }
 }
 
-/// The applications that the caller may list, by name.
-fn visible(parts: &ApiParts, caller: Option<&Caller>) -> Vec<Visible> {
+/// The applications and Jobs that the caller may list, and all others at failed sites, by name.
+fn subjects(parts: &ApiParts, scope: &Scope, failed: &[String]) -> Vec<Subject> {
     let catalog = &parts.federation.catalog;
     let groups = catalog.shard_groups().into_iter();
     let keys = groups.flat_map(|group| catalog.list(group, "applications/"));
     let keys: BTreeSet<AppKey> = keys
         .map(|(key, _)| records::object_names(&key))
         .map(|(namespace, name)| AppKey::new(namespace, name))
-        .filter(|key| !key.is_job())
         .collect();
-    let may_list = |key: &&AppKey| {
-        let wanted = Wanted::new("list", GROUP, "applications").of(&key.namespace, "");
-        caller.is_none_or(|caller| caller.may(&wanted))
-    };
-    let read = |key| {
+    let sites = scope::sites_of_apps(catalog);
+    let read = |key: &AppKey| {
+        let sites = || sites.get(key).into_iter().flatten();
+        let is_shown =
+            scope.has_namespace(&key.namespace) || sites().any(|site| scope.has_site(site));
+        (is_shown || sites().any(|site| failed.contains(site))).then_some(())?;
         let (app, slots, manifests) = owner::stored(&parts.federation, &parts.defaults, key)?;
-        let size = Size::of(&app.needs.resources, &manifests);
-        Some(Visible { app, slots, size })
+        let part = manifests.iter().find(|manifest| is_part(manifest));
+        let array = part.and_then(|part| array_of(part.view().name()));
+        let progress = Progress::of_all(&manifests, &app.status, false).filter(|_| key.is_job());
+        (!progress.is_some_and(Progress::has_ended)).then(|| Subject {
+            size: Size::of(&app.needs.resources, &manifests),
+            job: key.job().map(|job| array.map_or(job, str::to_owned)),
+            is_at_work: progress.map_or(!has_completed(&app.status), |it| it == Progress::Running),
+            is_shown,
+            app,
+            slots,
+        })
     };
-    keys.iter().filter(may_list).filter_map(read).collect()
+    keys.iter().filter_map(read).collect()
 }
 
 /// The groups of which at most half of the voters are alive.
@@ -156,11 +223,7 @@ fn rates(catalog: &Catalog, world: &dyn World, at: &Target, size: &Size) -> Opti
     })
 }
 
-fn run(
-    parts: &ApiParts,
-    caller: Option<&Caller>,
-    scenario: &Scenario,
-) -> Result<Simulation, String> {
+fn run(parts: &ApiParts, scope: &Scope, scenario: &Scenario) -> Result<Simulation, String> {
     let (catalog, real) = (&parts.federation.catalog, parts.federation.moment());
     let mut supposed = Supposed::new(&real);
     for site in &scenario.fail {
@@ -169,45 +232,51 @@ fn run(
     for setting in &scenario.set {
         supposed.set(&setting.site, &setting.metric, setting.value)?;
     }
-    let (mut apps, stuck) = (visible(parts, caller), without_majority(parts, &supposed));
-    apps.sort_by_key(|one| !one.targets().into_iter().any(|at| supposed.has_failed(at)));
+    let mut subjects = subjects(parts, scope, &scenario.fail);
+    let stuck = without_majority(parts, &supposed);
+    subjects.sort_by_key(|it| !it.targets().into_iter().any(|at| supposed.has_failed(at)));
+    let shown = subjects.iter().filter(|subject| subject.is_shown);
+    let jobs = (shown.clone()).filter_map(|it| Some((&it.app.app.namespace, it.job.as_ref()?)));
     let mut simulation = Simulation {
-        applications: apps.len(),
+        applications: shown.filter(|subject| subject.job.is_none()).count(),
+        jobs: jobs.unique().count(),
         ..Simulation::default()
     };
     let mut fates = Vec::new();
-    for one in &apps {
-        let is_stuck = stuck.contains(&catalog.group_of(&one.app.app));
-        fates.extend(
-            one.fates(&mut supposed, is_stuck)
-                .into_iter()
-                .map(|fate| (&one.app, fate)),
-        );
+    for subject in &subjects {
+        let is_stuck = stuck.contains(&catalog.group_of(&subject.app.app));
+        let own = subject.fates(&mut supposed, is_stuck).into_iter();
+        fates.extend(own.filter(|_| subject.is_shown).map(|fate| (subject, fate)));
     }
-    for (app, (from, size, fate)) in &fates {
-        let from = from.as_ref();
-        let change = |to: Option<&Target>, reason: &str| Change {
-            namespace: app.app.namespace.clone(),
-            name: app.app.name.clone(),
+    for (subject, (from, size, fate)) in &fates {
+        let (key, from) = (&subject.app.app, from.as_ref());
+        let change = |to: Option<&Target>, reason| Change {
+            namespace: key.namespace.clone(),
+            name: subject.job.as_ref().unwrap_or(&key.name).clone(),
+            job: subject.job.is_some(),
             from: from.map(Target::to_string),
             to: to.map(Target::to_string),
-            reason: reason.to_owned(),
+            reason,
         };
         let to = match fate {
             Fate::Stays => from,
             Fate::Moves(to, reason) => {
+                let reason = subject.told(scope, reason);
                 simulation.moves.push(change(Some(to), reason));
                 Some(to)
             }
             Fate::Stops(reason) => {
-                simulation.unplaced.push(change(None, reason));
+                simulation.unplaced.push(change(None, reason.clone()));
                 None
             }
         };
-        if let Some((from, to)) = from.zip(to).filter(|_| !has_completed(&app.status)) {
+        if let Some((from, to)) = from.zip(to).filter(|_| subject.is_at_work) {
             simulation
                 .count(rates(catalog, &real, from, size).zip(rates(catalog, &supposed, to, size)));
         }
     }
+    // The parts of an array follow each other, and most have the same fate.
+    simulation.moves.dedup();
+    simulation.unplaced.dedup();
     Ok(simulation)
 }

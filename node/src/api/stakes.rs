@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::{RawQuery, State};
 use http::StatusCode;
-use krake_answers::stakes::{add, with_status};
+use krake_answers::stakes::{add, paragraphs, with_status};
 use krake_model::AppKey;
 use krake_model::assignment::Assigned;
 use krake_model::legacy::FORGOTTEN;
@@ -50,13 +50,19 @@ pub(super) async fn show(
         // A lost site must be removable while a shard has no quorum.
         _ => drop(catalog.catch_up_within(&groups, CAUGHT_UP_WITHIN).await),
     }
-    let mut stakes = match query.brief {
+    let is_brief = query.brief;
+    let mut stakes = match is_brief {
         true => Vec::new(),
         false => forgotten(&shared, &site).await,
     };
     let work = tokio::task::spawn_blocking(move || in_catalog(&shared.parts, &site, how, &query));
     stakes.extend(work.await.map_err(unavailable)?);
-    Ok(Json(json!(Stakes { stakes })))
+    let paragraphs = paragraphs(&stakes, how);
+    let mut answer = json!(Stakes { stakes });
+    if !is_brief {
+        answer["paragraphs"] = json!(paragraphs);
+    }
+    Ok(Json(answer))
 }
 
 /// The applications that run at a site unknown to a restored catalog. Only that site knows them.

@@ -7,6 +7,7 @@ mod dashboard;
 mod operators;
 mod owners;
 mod plain;
+mod plans;
 mod requests;
 mod rights;
 mod shares;

@@ -17,8 +17,6 @@ export interface App {
   copies: AppCopy[];
   createdAt: string;
   data: Data[];
-  /** Whether a drain takes its volumes along. */
-  dataFollows: boolean;
   /** The time of the standby from which it has started. */
   dataFrom: Timestamp | null;
   health: Health;
@@ -45,8 +43,6 @@ export interface App {
   standby: StandbyStatus | null;
   /** Why its standby is not current. */
   standbyTrouble: string | null;
-  /** Whether a drain leaves it where it is. */
-  stays: boolean;
   transfer: AppTransfer | null;
   unreadySince: Timestamp | null;
   /** Changes whenever its details do. */
@@ -180,11 +176,13 @@ export interface Candidate {
   wishes?: string[];
 }
 
-/** An application that would move or stop. */
+/** An application or a plain Job that would move or stop. */
 export interface Change {
   /** Its site now. `None` if it waits for one. */
   from: string | null;
-  /** Its name. */
+  /** Whether it is a Job that is placed by itself. */
+  job: boolean;
+  /** Its name. The parts of an array have that of the array. */
   name: string;
   /** Its namespace. */
   namespace: string;
@@ -651,6 +649,14 @@ export type Origin = 'published' | 'guessed' | 'partlyGuessed';
 /** The result of a decision. */
 export type Outcome = 'Placed' | 'Kept' | 'Moved' | 'Unplaceable';
 
+/** The stakes that have the same outcome, for people. */
+export interface Paragraph {
+  /** What happens to them. */
+  heading: string;
+  /** The name and the details of each. */
+  lines: string[];
+}
+
 /** A value that a score was computed from. */
 export interface Part {
   /** Whether the site does not report the metric, so that its definition says what to assume. */
@@ -669,10 +675,20 @@ export interface Part {
 export interface Plan {
   /** A decision for each application. */
   decisions: DecisionRecord[];
+  /** Where the applications would start, move or stay, for people. */
+  effects: PlannedEffect[];
   /** For each application, the decisions of its slots. Empty for one at a single site. */
   slots: DecisionRecord[][];
-  /** What would not work as the user may expect. */
+  /** What would be lost, or would not work as the user may expect. */
   warnings: string[];
+}
+
+/** What a plan means for an application, or for one of its sites. */
+export interface PlannedEffect {
+  /** A sentence that begins with the application's name. */
+  text: string;
+  /** Whether the application would run as its user has asked. */
+  works: boolean;
 }
 
 /** One hour. */
@@ -788,6 +804,8 @@ export interface Revision {
   createdAt: string;
   /** The entries of `spec.expose` that fit it. */
   expose: unknown[];
+  /** Whether it was rolled back, or was failing when the next one replaced it. */
+  failed: boolean;
   /** Whether it has Secrets that the user may not read. Their values are left out. */
   hidden: boolean;
   /** Whether it is the last one that was ready. */
@@ -863,6 +881,8 @@ export interface Simulation {
   applications: number;
   /** The sum now, over those that run both now and afterwards. */
   before: Rates;
+  /** How many Jobs were decided that are placed by themselves. */
+  jobs: number;
   /** Those that would move. */
   moves: Change[];
   /** How many of those are left out of the sums, because a site lacks a value. */
@@ -898,6 +918,16 @@ export interface SiteHistory {
   times: Timestamp[];
   until: Timestamp;
   watts: Watts;
+}
+
+/** A plain Job at a site. The parts of an array have its name. */
+export interface SiteJob {
+  /** Its name. Work of another kind has that kind before it, as in `Pod/train`. */
+  name: string;
+  /** Its namespace. */
+  namespace: string;
+  /** `Running`, `Suspended` or `Waiting`. */
+  state: string;
 }
 
 /** The standby of an application: `status.standby`. */
@@ -1045,6 +1075,10 @@ export interface Update {
 export interface User {
   /** The namespaces whose applications the user may change. */
   edit: string[];
+  /** Says which applications the user may list. Null if those are all. */
+  limits: string | null;
+  /** The namespaces whose applications the user may list. */
+  list: string[];
   name: string;
   /** The sites that the user may change. */
   sites: string[];

@@ -204,8 +204,8 @@ fn basic() -> Vec<Rule> {
         // The stream has only what its user may list, and a ticket has the rights of its user.
         paths("get", &["/v1/dashboard/events"]),
         paths("post", &["/v1/manifests", "/v1/session/tickets"]),
-        // A report has only the namespaces in which the user may list applications.
-        paths("get", &["/v1/report", "/v1/report/sites/*"]),
+        // These have only the applications that the user may list.
+        paths("get", &["/v1/report", "/v1/report/sites/*", "/v1/sites/*"]),
         // Each application of a plan or a simulation is checked by itself.
         paths("post", &["/v1/plan", "/v1/simulate"]),
     ];

@@ -8,6 +8,7 @@ mod event;
 mod jobs;
 mod model;
 mod scope;
+mod site_jobs;
 mod sites;
 mod table;
 
@@ -21,6 +22,7 @@ pub(crate) use self::event::Update;
 pub use self::jobs::{JobDetails, JobRow, StoredJob};
 pub use self::model::{Cursor, Examined, Model};
 pub use self::scope::Scope;
+pub use self::site_jobs::{SiteJob, jobs_of};
 pub use self::sites::SeenSite;
 
 /// A field of a stored object, or the default if the object lacks it.

@@ -81,13 +81,26 @@ pub struct Plan {
     /// For each application, the decisions of its slots. Empty for one at a single site.
     #[serde(default)]
     pub slots: Vec<Vec<DecisionRecord>>,
-    /// What would not work as the user may expect.
+    /// Where the applications would start, move or stay, for people.
+    #[serde(default)]
+    pub effects: Vec<PlannedEffect>,
+    /// What would be lost, or would not work as the user may expect.
     #[serde(default)]
     pub warnings: Vec<String>,
     /// For each application, what its change costs.
     #[serde(default)]
     #[cfg_attr(test, schemars(skip))]
     pub costs: Vec<krake_model::stakes::Costs>,
+}
+
+/// What a plan means for an application, or for one of its sites.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct PlannedEffect {
+    /// A sentence that begins with the application's name.
+    pub text: String,
+    /// Whether the application would run as its user has asked.
+    pub works: bool,
 }
 
 /// One entry of an application's history.

@@ -28,6 +28,9 @@ pub struct Revision {
     pub change_cause: String,
     /// Whether it is the last one that was ready.
     pub last_ready: bool,
+    /// Whether it was rolled back, or was failing when the next one replaced it.
+    #[serde(default)]
+    pub failed: bool,
     /// Whether it has Secrets that the user may not read. Their values are left out.
     pub hidden: bool,
     /// Its manifests.

@@ -8,10 +8,11 @@ use krake_model::served::{Served, ServedState};
 use krake_model::stakes::{Emptying, Outcome, Stake};
 use krake_workload::jobs::parts::array_key;
 use krake_workload::list;
-use serde::Deserialize as _;
+use serde::{Deserialize as _, Serialize};
 use serde_json::Value;
 
 use crate::doctor::is_at_rest;
+use crate::effects::running_jobs;
 use crate::transfers::{failure, line, too_slow, transfer_of};
 
 /// The most names in one line.
@@ -77,17 +78,42 @@ pub fn names<'a>(stakes: impl IntoIterator<Item = &'a Stake>) -> String {
     }
 }
 
-/// One paragraph for each outcome, with a line for each stake.
-pub fn lines<'a>(stakes: impl IntoIterator<Item = &'a Stake>, how: Emptying) -> Vec<String> {
+/// The stakes that have the same outcome, for people.
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct Paragraph {
+    /// What happens to them.
+    pub heading: &'static str,
+    /// The name and the details of each.
+    pub lines: Vec<String>,
+    #[serde(skip)]
+    names: String,
+}
+
+/// One paragraph for each outcome. The answer of a node has them as `paragraphs`.
+pub fn paragraphs<'a>(
+    stakes: impl IntoIterator<Item = &'a Stake>,
+    how: Emptying,
+) -> Vec<Paragraph> {
     let mut groups = BTreeMap::<_, Vec<_>>::new();
     for stake in stakes {
         groups.entry(stake.outcome).or_default().push(stake);
     }
+    let line = |stake: &&Stake| format!("{}: {}", stake.name, stake.detail);
+    let paragraph = |(outcome, stakes): (_, Vec<&Stake>)| Paragraph {
+        heading: heading(outcome, how),
+        lines: stakes.iter().map(line).collect(),
+        names: names(stakes),
+    };
+    groups.into_iter().map(paragraph).collect()
+}
+
+/// Those paragraphs for a terminal.
+pub fn lines<'a>(stakes: impl IntoIterator<Item = &'a Stake>, how: Emptying) -> Vec<String> {
     let mut lines = Vec::new();
-    for (outcome, stakes) in groups {
-        let names = names(stakes.iter().copied());
-        lines.push(format!("{} ({names})", heading(outcome, how)));
-        lines.extend((stakes.iter()).map(|one| format!("  {}: {}", one.name, one.detail)));
+    for paragraph in paragraphs(stakes, how) {
+        lines.push(format!("{} ({})", paragraph.heading, paragraph.names));
+        lines.extend(paragraph.lines.iter().map(|line| format!("  {line}")));
     }
     lines
 }
@@ -125,6 +151,13 @@ pub fn with_status(mut stake: Stake, app: &Value, site: &str, how: Emptying) -> 
         }
         (Copied, None) if app.app_view().has_crashed() => {
             stake.detail += "; it has crashed, so they may be damaged. Its standby stays as it is";
+        }
+        (Moves | Outcome::StartsEmpty, None)
+            if is_active
+                && !app.view().is_deleted()
+                && let Some(jobs) = running_jobs(&app["status"]) =>
+        {
+            stake.detail += &format!(". These running Jobs start over: {jobs}");
         }
         _ => {}
     }
@@ -193,6 +226,19 @@ mod tests {
             [&lines[1], &lines[24]],
             ["  a/db: rows to paris", "  a/v21: old"]
         );
+    }
+
+    #[test]
+    fn a_drain_names_the_jobs_that_start_over() {
+        let app = json!({"status": {"copies": [{"site": "oslo", "role": "active"}],
+            "unready": [{"name": "Job/train", "state": "Running"}]}});
+        let detail = |outcome| {
+            let stake = Stake::new(&"a/b", outcome, "why");
+            let stake = with_status(stake, &app, "oslo", Emptying::Drain);
+            stake.unwrap().detail
+        };
+        assert!(detail(Outcome::Moves).ends_with("start over: Job/train"));
+        assert_eq!(detail(Outcome::Stays), "why");
     }
 
     #[test]

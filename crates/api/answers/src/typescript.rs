@@ -8,9 +8,10 @@ use krake_savings::{Report, SiteHistory};
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value};
 
-use crate::dashboard::{JobDetails, Update};
+use crate::dashboard::{JobDetails, SiteJob, Update};
 use crate::decisions::{Plan, Why};
 use crate::revisions::Revisions;
+use crate::stakes::Paragraph;
 use crate::traffic::Traffic;
 
 const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../ui/src/lib/types.ts");
@@ -24,6 +25,8 @@ fn schemas() -> Map<String, Value> {
     generator.subschema_for::<JobDetails>();
     generator.subschema_for::<Why>();
     generator.subschema_for::<Plan>();
+    generator.subschema_for::<Paragraph>();
+    generator.subschema_for::<SiteJob>();
     generator.subschema_for::<Revisions>();
     generator.subschema_for::<Traffic>();
     generator.subschema_for::<Loss>();

@@ -12,6 +12,7 @@ use super::format::Format;
 use super::kinds;
 use super::report::{Failure, Outcome, Report};
 use super::session::Session;
+use super::stakes::tell_plan;
 use super::submit::{CONCURRENT, Item, progress, submit};
 use super::wait::{self, Goal, Target};
 use crate::client::{Applied, ApplyOptions, ApplyOutcome, ClientError, Resource};
@@ -248,6 +249,7 @@ async fn apply(session: &Session, arguments: &ApplyArgs, documents: Vec<Document
     if arguments.dry_run == DryRun::Server {
         let rehearsed = rehearse(session, &work, options).await?;
         let done: Vec<_> = work.iter().zip(&rehearsed).collect();
+        plan(session, &done).await?;
         return print(session, arguments, work.len(), &done);
     }
     if work.len() > 1 {
@@ -282,6 +284,31 @@ async fn apply(session: &Session, arguments: &ApplyArgs, documents: Vec<Document
         })
         .collect();
     wait::until(session, targets, &Goal::Running, arguments.timeout).await
+}
+
+/// Prints the node's plan for the applications of a dry run. Only the plan checks that they fit
+/// into their quotas together.
+async fn plan(session: &Session, rehearsed: &[(&Item, &Applied)]) -> Outcome {
+    let (mut apps, mut known) = (Vec::new(), Vec::new());
+    for ((resource, _), applied) in rehearsed {
+        if resource.kind == "Application" {
+            apps.push(applied.object.clone());
+            known.extend(&applied.warnings);
+        }
+    }
+    if apps.is_empty() {
+        return Ok(());
+    }
+    match session.client.whole_plan(&apps).await {
+        Ok(plan) => tell_plan(session, &plan, &known),
+        Err(ClientError::Refused(refusal)) if refusal.code == 403 => {
+            return Err(ClientError::Refused(refusal).into());
+        }
+        Err(error) => session.ui.note(&format!(
+            "warning: it is not known what moves, and whether the quotas suffice for all: {error}"
+        )),
+    }
+    Ok(())
 }
 
 fn uid(object: &Value) -> Option<String> {

@@ -5,14 +5,14 @@ pub mod expose;
 pub mod set;
 mod settings;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use clap::Args;
 use http::Method;
+use krake_answers::effects::{Effect, effects, fits, of_costs};
 use krake_model::AppView;
 use krake_model::Viewed as _;
-use krake_model::decision::{DecisionRecord, Verdict};
+use krake_model::decision::DecisionRecord;
 use krake_model::plain::APP;
 use krake_model::stakes::{Costs, DisplacedJob};
 use krake_workload::list;
@@ -29,8 +29,6 @@ use crate::client::{ClientError, FIELD_MANAGER, MERGE_PATCH, Request, Response};
 const ATTEMPTS: usize = 10;
 /// How long a node may take to put new plain objects into their Application.
 const COMPOSE_TIME: Duration = Duration::from_secs(3);
-/// The most Jobs that a warning names.
-const NAMED_MAX: usize = 10;
 /// The flag for each field at which a node may refuse a policy.
 const FLAGS: [(&str, &str); 4] = [
     ("placement.jobs", "--jobs once|each sets this field"),
@@ -54,15 +52,6 @@ pub struct Common {
     /// Output format; yaml prints the manifest of the policy, for Git
     #[arg(short, long, default_value = "table", value_name = "table|json|yaml", value_parser = nameless)]
     output: Format,
-}
-
-/// What a change means for a site of the application.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Effect {
-    Starts,
-    Moves,
-    Stays,
-    Warning,
 }
 
 /// What a command has done.
@@ -200,24 +189,6 @@ async fn send(
     session.client.send(&request.repeatable()).await
 }
 
-/// Whether a decision has found a site that meets the policy.
-fn fits(record: &DecisionRecord) -> bool {
-    let mut sites = record.candidates.iter();
-    sites.any(|one| one.verdict == Verdict::Chosen && one.rejections.is_empty())
-}
-
-/// What a decision means for the application, or for one of its sites.
-fn effect(record: &DecisionRecord) -> (Effect, String) {
-    match (&record.previous, &record.chosen) {
-        (None, Some(to)) => (Effect::Starts, format!("it starts at {to}")),
-        (Some(from), Some(to)) if from != to => {
-            (Effect::Moves, format!("it moves from {from} to {to}"))
-        }
-        (_, Some(at)) if fits(record) => (Effect::Stays, format!("it stays at {at}")),
-        _ => (Effect::Warning, format!("warning: {}", record.reason)),
-    }
-}
-
 /// The node's decision for each site of the application, and what the change costs.
 async fn plan(session: &Session, app: &Value) -> Result<Planned, ClientError> {
     let mut planned = manifest(app);
@@ -230,66 +201,6 @@ async fn plan(session: &Session, app: &Value) -> Result<Planned, ClientError> {
         decisions: slots.unwrap_or(plan.decisions),
         costs: plan.costs.into_iter().next().unwrap_or_default(),
     })
-}
-
-fn effects(app: &Value, decisions: &[DecisionRecord]) -> Vec<(Effect, String)> {
-    let effects = decisions.iter().filter_map(|one| {
-        if one.previous.is_some() || !app.manifests().is_empty() {
-            return Some(effect(one));
-        }
-        // Only the policy can have excluded the sites, perhaps by a typing error.
-        let reason = &one.reason;
-        let text = format!("warning: nothing can start with this policy now: {reason}");
-        (!fits(one)).then_some((Effect::Warning, text))
-    });
-    let mut effects = Vec::from_iter(effects);
-    effects.dedup();
-    effects
-}
-
-/// The warning about the displaced parts of one array.
-fn of_array((name, parts): (&str, Vec<&DisplacedJob>)) -> String {
-    let sites = BTreeSet::from_iter(parts.iter().map(|part| &*part.from));
-    let from = Vec::from_iter(sites).join(", ");
-    if parts.iter().any(|part| part.is_stuck()) {
-        format!("no other site fits Job {name}, so its pods at {from} stay")
-    } else if parts.iter().any(|part| part.waits) {
-        format!("Job {name} keeps pods at {from} until they end, or another site has capacity")
-    } else {
-        format!("Job {name} stops its pods at {from}, and runs their indexes again elsewhere")
-    }
-}
-
-/// The warnings about data, one for each array, and one for the other Jobs that have the same sites.
-fn warnings(Costs { data, jobs }: &Costs) -> Vec<String> {
-    let mut groups = BTreeMap::<_, Vec<&str>>::new();
-    let mut arrays = BTreeMap::<&str, Vec<_>>::new();
-    for job in jobs {
-        let fate = (&job.from, &job.to, job.waits, job.fails);
-        match &job.array {
-            Some(array) => arrays.entry(array).or_default().push(job),
-            None => groups.entry(fate).or_default().push(&job.name),
-        }
-    }
-    let of_jobs = groups.into_iter().map(|((from, to, waits, fails), names)| {
-        let more = if names.len() > NAMED_MAX { ", …" } else { "" };
-        let named = names[..names.len().min(NAMED_MAX)].join(", ");
-        let what = match (names.len(), to) {
-            (_, Some(_)) if fails => {
-                format!("this work stops at {from} and fails, because it does not start twice")
-            }
-            (1, Some(to)) => format!("1 running Job stops at {from}, and starts over at {to}"),
-            (n, Some(to)) => format!("{n} running Jobs stop at {from}, and start over at {to}"),
-            (_, None) if waits => {
-                format!("running Jobs stay at {from} until they end, or another site has capacity")
-            }
-            (_, None) => format!("no other site fits the running Jobs at {from}, so they stay"),
-        };
-        format!("{what}: {named}{more}")
-    });
-    let of_arrays = arrays.into_iter().map(of_array);
-    let all = data.iter().cloned().chain(of_jobs).chain(of_arrays);
-    all.map(|text| format!("warning: {text}")).collect()
 }
 
 impl Common {
@@ -321,8 +232,8 @@ impl Common {
                     if let Some(first) = plan.decisions.first() {
                         check(&app, first)?;
                     }
-                    for warning in warnings(&plan.costs) {
-                        session.ui.note(&warning);
+                    for warning in of_costs(&plan.costs) {
+                        session.ui.note(&format!("warning: {warning}"));
                     }
                     planned = Some(plan);
                 }

@@ -231,6 +231,10 @@ async fn history(
                 .column("CREATED", |one| or_none(&one.created_at))
                 .column("BY", |one| or_none(&one.changed_by))
                 .column("LAST-READY", |one| if one.last_ready { "yes" } else { "-" })
+                .column(
+                    "FAILED",
+                    |revision| if revision.failed { "yes" } else { "-" },
+                )
                 .column("CHANGE-CAUSE", |one| or_none(&one.change_cause))
                 .to_string()
         }
@@ -256,6 +260,10 @@ async fn undo(session: &Session, target: &Target, number: u64, dry_run: bool) ->
             "warning: spec.expose does not fit revision {number}, and becomes {}",
             json!(revision.expose)
         ));
+    }
+    if revision.failed {
+        let warning = format!("warning: revision {number} has failed before");
+        session.ui.note(&warning);
     }
     if before.app_view().is_paused() {
         session.ui.note(&format!(

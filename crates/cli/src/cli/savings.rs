@@ -14,7 +14,7 @@ use super::format::Format;
 use super::output::{Table, number_text};
 use super::report::{self, Outcome};
 use super::session::Session;
-use crate::client::encode;
+use crate::client::{Request, encode};
 
 /// The most moves that the table lists.
 const MOVES_MAX: usize = 10;
@@ -323,7 +323,11 @@ pub async fn run(session: &Session, arguments: &ReportArgs) -> Outcome {
     if session.namespace_fixed {
         path += &format!("&namespace={}", encode(&session.namespace));
     }
-    let answer = session.client.get(&path).await?;
+    let response = session.client.send(&Request::get(path)).await?;
+    let answer: serde_json::Value = response.json()?;
+    for warning in &response.warnings {
+        session.ui.note(&format!("warning: {warning}"));
+    }
     let report: Report = serde_json::from_value(answer.clone()).map_err(|error| {
         let text = format!(
             "the node's report cannot be read: {error}. Use the krakectl of the node's version"
@@ -338,7 +342,7 @@ pub async fn run(session: &Session, arguments: &ReportArgs) -> Outcome {
         }
         Output::Table if report.groups.is_empty() => {
             session.ui.note(
-                "No application that you may list was accounted in this time. Sites store their accounts every 5 minutes.",
+                "No application was accounted in this time. Sites store their accounts every 5 minutes.",
             );
             failures(&report).for_each(|note| session.ui.note(&note));
             Ok(())

@@ -7,6 +7,7 @@ use std::fmt::Write as _;
 
 use clap::Args;
 use http::Method;
+use krake_model::jobs::title_of;
 use krake_savings::simulation::{Change, Scenario, Setting, Simulation};
 use serde_json::json;
 
@@ -52,7 +53,11 @@ pub async fn run(session: &Session, arguments: &SimulateArgs) -> Outcome {
     };
     let body = json!(scenario).to_string();
     let request = Request::write(Method::POST, "/v1/simulate", "application/json", body);
-    let simulation: Simulation = session.client.send(&request.repeatable()).await?.json()?;
+    let answer = session.client.send(&request.repeatable()).await?;
+    let simulation: Simulation = answer.json()?;
+    for warning in &answer.warnings {
+        session.ui.note(&format!("warning: {warning}"));
+    }
     let output = &arguments.format.output;
     session.ui.out(&if output.is_table() {
         text(&simulation)
@@ -64,24 +69,34 @@ pub async fn run(session: &Session, arguments: &SimulateArgs) -> Outcome {
 fn text(simulation: &Simulation) -> String {
     let Simulation {
         applications,
+        jobs,
         moves,
         unplaced,
         before,
         after,
         unknown,
     } = simulation;
-    // An application at several sites has a change for each copy.
+    // An application at several sites has a change for each copy, and an array for each part.
+    let name = |change: &Change| match change.job {
+        true => title_of(&change.name),
+        false => change.name.clone(),
+    };
     let count = |changes: &[Change]| {
-        BTreeSet::from_iter(changes.iter().map(|one| (&one.namespace, &one.name))).len()
+        BTreeSet::from_iter(changes.iter().map(|it| (&it.namespace, name(it)))).len()
+    };
+    let jobs = match jobs {
+        0 => String::new(),
+        1 => " and 1 Job".to_owned(),
+        jobs => format!(" and {jobs} Jobs"),
     };
     let mut text = format!(
-        "of {applications} applications, {} would move and {} would have no place; nothing was changed\n",
+        "of {applications} applications{jobs}, {} would move and {} would have no place; nothing was changed\n",
         count(moves),
         count(unplaced)
     );
     let changes = Table::of(unplaced.iter().chain(moves))
         .column("NAMESPACE", |change| &change.namespace)
-        .column("NAME", |change| &change.name)
+        .column("NAME", name)
         .column("FROM", |change| or_dash(change.from.as_ref()))
         .column("TO", |change| or_dash(change.to.as_ref()))
         .column("WHY", |change| &change.reason);
@@ -103,12 +118,12 @@ fn text(simulation: &Simulation) -> String {
         });
     let _ = write!(text, "\n{sums}");
     if !unplaced.is_empty() {
-        text.push_str("applications without a place are in neither sum\n");
+        text.push_str("applications and Jobs without a place are in neither sum\n");
     }
     if *unknown > 0 {
         let _ = writeln!(
             text,
-            "{unknown} applications are in neither sum, because their site has no carbon or price"
+            "{unknown} applications or Jobs are in neither sum, because their site has no carbon or price"
         );
     }
     text

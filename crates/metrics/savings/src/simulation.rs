@@ -48,13 +48,16 @@ impl FromStr for Setting {
     }
 }
 
-/// An application that would move or stop.
+/// An application or a plain Job that would move or stop.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Change {
     /// Its namespace.
     pub namespace: String,
-    /// Its name.
+    /// Its name. The parts of an array have that of the array.
     pub name: String,
+    /// Whether it is a Job that is placed by itself.
+    #[serde(default)]
+    pub job: bool,
     /// Its site now. `None` if it waits for one.
     pub from: Option<String>,
     /// Its site afterwards. `None` if it would run nowhere.
@@ -80,6 +83,8 @@ pub struct Rates {
 pub struct Simulation {
     /// How many applications were decided.
     pub applications: usize,
+    /// How many Jobs were decided that are placed by themselves.
+    pub jobs: usize,
     /// Those that would move.
     pub moves: Vec<Change>,
     /// Those that would lose their site, and get no other.

@@ -382,6 +382,23 @@ impl Quotas {
         Usage::of(object).refusal(&limits, (&app.name, &old), (&taken, &[]))
     }
 
+    /// The first of these applications that would be refused if they were stored in their order,
+    /// and why.
+    pub fn first_refusal(&self, objects: &[&Value]) -> Option<(AppKey, String)> {
+        let mut namespaces = BTreeMap::new();
+        objects.iter().find_map(|object| {
+            let app = object.app_view().key();
+            let limits = Some(self.limits(&app.namespace)).filter(|limits| !limits.is_empty())?;
+            let taken = (namespaces.entry(app.namespace.clone()))
+                .or_insert_with(|| self.taken(&app.namespace, &limits));
+            let (revision, old) = taken.demands.get(&app.name).cloned().unwrap_or_default();
+            let new = Usage::of(object);
+            let why = new.refusal(&limits, (&app.name, &old), (taken, &[]));
+            Arc::make_mut(&mut taken.demands).insert(app.name.clone(), (revision, Arc::new(new)));
+            Some((app, why?))
+        })
+    }
+
     /// What a plain object adds to the limited counts, beyond the one that is stored under its key.
     fn added(&self, limits: &[Limit], key: &str, object: &Value) -> Amounts {
         let mut more = objects::counts(object);

@@ -168,7 +168,8 @@ async fn a_session_has_the_rights_of_its_token_and_ends_with_it() {
     let mut events = node.events(&session, "").await;
     assert_eq!(
         events.with("user").await["user"],
-        json!({"name": "v", "edit": [], "sites": []})
+        json!({"name": "v", "edit": [], "sites": [], "list": ["own"],
+            "limits": "your permissions cover only the applications and Jobs in the namespace own"})
     );
     node.ask(Method::DELETE, &format!("{KRAKE}/users/v"), &Value::Null)
         .await;

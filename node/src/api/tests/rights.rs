@@ -49,7 +49,9 @@ pub(super) const ROUTES: &[(&str, &str, &str)] = &[
     (REVISIONS, "GET", "veaf"),
     (REVISIONS, "POST", "eaf"),
     (TRAFFIC, "GET", "veaf"),
-    (savings::PATH, "GET", ALL),
+    // The site of `s` does not exist here, so that user may list no applications.
+    (savings::PATH, "GET", "veaf"),
+    (site_jobs::PATH, "GET", ALL),
     (savings::OF_SITE, "GET", ALL),
     (seals::PATH, "GET", "veaf"),
     (seals::PATH, "POST", "af"),

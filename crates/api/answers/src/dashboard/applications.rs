@@ -11,8 +11,6 @@ use krake_model::condition::Reason;
 use krake_model::decision::Target;
 use krake_model::{AppKey, GroupId, Revision, Timestamp, Viewed as _};
 use krake_workload::data::deletion::data_of;
-use krake_workload::data::follows;
-use krake_workload::needs::stays_at_drained_site;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -186,8 +184,6 @@ fn row(app: &AppKey, object: &Value, version: Revision, health: Health) -> event
         addresses: field(&status["addresses"]),
         pin: field(&object["spec"]["placement"]["pin"]["site"]),
         data: data_of(object),
-        stays: stays_at_drained_site(object),
-        data_follows: follows(object),
         transfer: transfers::transfer_of(object).map(|one| AppTransfer {
             activity: shortened(&transfers::activity(&one)),
             numbers: transfers::numbers(&one),

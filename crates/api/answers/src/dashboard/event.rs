@@ -62,6 +62,10 @@ pub(crate) struct User {
     pub(super) edit: BTreeSet<String>,
     /// The sites that the user may change.
     pub(super) sites: BTreeSet<String>,
+    /// The namespaces whose applications the user may list.
+    pub(super) list: BTreeSet<String>,
+    /// Says which applications the user may list. Null if those are all.
+    pub(super) limits: Option<String>,
 }
 
 /// The federation, as the node that serves the stream sees it.
@@ -217,10 +221,6 @@ pub(crate) struct App {
     /// The site to which it is pinned.
     pub(super) pin: Option<String>,
     pub(super) data: Vec<Data>,
-    /// Whether a drain leaves it where it is.
-    pub(super) stays: bool,
-    /// Whether a drain takes its volumes along.
-    pub(super) data_follows: bool,
     pub(super) transfer: Option<AppTransfer>,
     /// Why its move with data has failed, or waits.
     pub(super) move_trouble: Option<String>,

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 
+use itertools::Itertools as _;
 use krake_access::rbac::{ALL, Wanted};
 use krake_access::roles::APPLICATIONS_OF_SITE;
 use krake_model::kinds::KRAKE;
@@ -32,7 +33,22 @@ impl Names {
     }
 }
 
-/// The rights of a user that matter to a stream.
+fn limits(namespaces: &Names, sites: &Names) -> Option<String> {
+    if namespaces.0.contains(ALL) || sites.0.contains(ALL) {
+        return None;
+    }
+    let places = [("in the namespace", namespaces), ("at the site", sites)].into_iter();
+    let mut places = places.filter_map(|(words, Names(names))| {
+        let plural = if names.len() > 1 { "s" } else { "" };
+        (!names.is_empty()).then(|| format!("{words}{plural} {}", names.iter().join(", ")))
+    });
+    Some(match places.join(", and ").as_str() {
+        "" => "you have no permission to list applications: ask an administrator for a role".into(),
+        places => format!("your permissions cover only the applications and Jobs {places}"),
+    })
+}
+
+/// The permissions of a user that decide which applications an answer has.
 pub struct Scope {
     /// The namespaces whose applications the user may list.
     pub(super) namespaces: Names,
@@ -64,9 +80,8 @@ impl Scope {
         let namespaces = |verb| Names::of(namespaces, |one| may(verb, "applications", one, ""));
         let sites = |verb, resource| Names::of(sites, |site| may(verb, resource, "", site));
         let reads = |path| allows(&Wanted::new("get", "", path));
+        let (listed, operated) = (namespaces("list"), sites("list", APPLICATIONS_OF_SITE));
         Self {
-            namespaces: namespaces("list"),
-            sites: sites("list", APPLICATIONS_OF_SITE),
             jobs,
             reads_sites: may("list", "sites", "", ""),
             reads_peers: reads("/v1/consensus/peers"),
@@ -75,8 +90,38 @@ impl Scope {
                 name: user.to_owned(),
                 edit: namespaces("patch").0,
                 sites: sites("patch", "sites").0,
+                list: listed.0.clone(),
+                limits: limits(&listed, &operated),
             },
+            namespaces: listed,
+            sites: operated,
         }
+    }
+
+    /// Whether the user may list the applications of a namespace, with their decisions.
+    pub fn has_namespace(&self, namespace: &str) -> bool {
+        self.namespaces.has(namespace)
+    }
+
+    /// Whether the user may list the applications at a site, as its operator.
+    pub fn has_site(&self, site: &str) -> bool {
+        self.sites.has(site)
+    }
+
+    /// Whether the user may list no applications at all.
+    pub fn is_empty(&self) -> bool {
+        self.namespaces.0.is_empty() && self.sites.0.is_empty()
+    }
+
+    /// The site of a user who may list only the applications of that site.
+    pub fn only_site(&self) -> Option<&str> {
+        let site = self.sites.0.iter().exactly_one().ok()?;
+        (self.namespaces.0.is_empty() && site != ALL).then_some(site.as_str())
+    }
+
+    /// Says what an answer for this user covers. `None` if it covers everything.
+    pub fn limits(&self) -> Option<&str> {
+        self.user.limits.as_deref()
     }
 
     /// A number that changes when the user may see other rows.

@@ -62,7 +62,7 @@ const moves = applications.slice(0, 1000).map(({ namespace, name, sites: [site] 
 
 export const snapshot = {
   reset: true,
-  user: { name: 'benchmark', edit: ['*'], sites: ['*'] },
+  user: { name: 'benchmark', edit: ['*'], list: ['*'], sites: ['*'] },
   federation: {
     name: 'generated',
     servedBy: 'site-0',
@@ -141,7 +141,12 @@ export const answers = [
   [/^\/v1\/report/, { ...report, groups: report.groups.slice(0, 100) }],
   [/^\/v1\/why/, { decision, copies: applications[0].copies }],
   [/^\/v1\/traffic/, { gateways: 0, unanswered: [], uncounted: [] }],
-  [/^\/v1\/plan/, { decisions: [decision] }],
+  [/^\/v1\/plan/, { decisions: [decision], slots: [[]], effects: [], warnings: [] }],
+  [
+    /^\/v1\/stakes/,
+    { paragraphs: [{ heading: 'Applications move', lines: moves.map(({ name }) => name) }] },
+  ],
+  [/^\/v1\/sites/, []],
   [/^\/v1\/revisions/, { revisions: [{ number: 1, createdAt: ago(HOUR), manifests: [] }] }],
   [
     /^\/v1\/simulate/,

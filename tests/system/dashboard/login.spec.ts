@@ -54,6 +54,27 @@ test("a viewer cannot act, sees no other namespace, and can be revoked", async (
   forgive(/status of 401/);
 });
 
+test("the operator of a site sees what its loss does, and what is left out", async ({ page }) => {
+  krakectl(
+    "apply -f - --wait",
+    application("team-o", "guest", { require: [`site is ${home.name}`] }),
+  );
+  await logInWith(
+    page,
+    krakectl(`user create olga --role site-operator --site ${home.name}`).trim(),
+  );
+  const main = page.getByRole("main");
+  const limits = `only the applications and Jobs at the site ${home.name}`;
+  await page.goto("/ui/savings");
+  await expect(main).toContainText(limits);
+  await expect(main).toContainText("hindsight");
+  await page.goto(`/ui/what-if?fail=${home.name}`);
+  await expect(main).toContainText(limits);
+  await main.getByRole("link", { name: "guest" }).click();
+  await expect(main).toContainText("need the role view in the namespace team-o");
+  krakectl("delete app guest -n team-o --wait");
+});
+
 test("a page of another origin cannot use the session", async ({ page, context }) => {
   await logInAsOperator(page);
   expect(await context.cookies()).toEqual([]);

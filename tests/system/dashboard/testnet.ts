@@ -1,5 +1,5 @@
 // The testnet that main.rs has started, and its command lines.
-import { execFileSync } from "node:child_process";
+import { execFileSync, spawnSync } from "node:child_process";
 
 interface Setup {
   directory: string;
@@ -14,12 +14,22 @@ interface Setup {
 
 export const setup: Setup = JSON.parse(process.env.KRAKE_SETUP ?? "");
 
+const wordsOf = (line: string) => [
+  "--server",
+  `unix://${setup.sites[0].socket}`,
+  ...line.split(" "),
+];
+
 /** Runs krakectl as the operator of the first site, who has only its socket. */
 export function krakectl(line: string, input?: object): string {
-  const words = ["--server", `unix://${setup.sites[0].socket}`, ...line.split(" ")];
+  const words = wordsOf(line);
   const text = input && JSON.stringify(input);
   return execFileSync(setup.krakectl, words, { input: text, encoding: "utf8", stdio: "pipe" });
 }
+
+/** The same, but returns the notes and warnings that krakectl prints beside its result. */
+export const notesOf = (line: string) =>
+  spawnSync(setup.krakectl, wordsOf(line), { encoding: "utf8" }).stderr;
 
 export function chaos(...words: string[]) {
   execFileSync(setup.testnet, ["--dir", setup.directory, "chaos", ...words], { stdio: "pipe" });

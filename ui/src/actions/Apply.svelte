@@ -1,13 +1,12 @@
 <!-- @component Applies Applications or plain manifests, by server-side apply. -->
 <script lang="ts">
-  import { appPath, ask, keyOf, send } from '../lib/api.svelte';
+  import { Refusal, appPath, ask, keyOf, messageOf, send } from '../lib/api.svelte';
   import { word } from '../lib/format';
   import { live, mayEdit } from '../lib/live.svelte';
   import type { AppObject } from '../lib/kubernetes';
-  import { changes, ofObject } from './changes';
   import Changes from './Changes.svelte';
   import Dialog from './Dialog.svelte';
-  import { planFor } from './plan';
+  import { commit, factsOf, planOf, type AppPlan } from './plan';
   import PlanView from './PlanView.svelte';
 
   let { onclose }: { onclose: () => void } = $props();
@@ -16,7 +15,7 @@
   let namespace = $state(mayEdit('default') ? 'default' : (live.user?.edit[0] ?? ''));
   let name = $state('');
   let force = $state(false);
-  let plan = $state.raw<ReturnType<typeof makePlan>>();
+  let plan = $state.raw<typeof makePlan>();
 
   // krakectl refuses `-n` for a manifest that names another namespace.
   let planned = $state.raw<AppObject[]>([]);
@@ -27,22 +26,17 @@
         : ''),
   );
 
-  async function apply(objects: AppObject[], more = '') {
+  function apply(body: AppObject, more = '') {
     const query = 'fieldManager=krakectl&fieldValidation=Strict' + (force ? '&force=true' : '');
     const headers = { 'content-type': 'application/apply-patch+yaml' };
-    const applied = [];
-    for (const body of objects) {
-      const path = `${appPath(body.metadata)}?${query}${more}`;
-      const answer = await send(path, { method: 'PATCH', body, headers });
-      // The event stream may not know yet of an application that exists.
-      applied.push({ after: (await answer.json()) as AppObject, isNew: answer.status === 201 });
-    }
-    return applied;
-  }
-
-  async function diffOf({ after, isNew }: { after: AppObject; isNew: boolean }) {
-    const before = isNew ? undefined : await ask<AppObject>(appPath(after.metadata));
-    return { key: keyOf(after.metadata), changes: changes(ofObject(before), ofObject(after)) };
+    const path = `${appPath(body.metadata)}?${query}${more}`;
+    return send(path, { method: 'PATCH', body, headers }).catch((failure) => {
+      if (!(failure instanceof Refusal && failure.reasons.includes('FieldManagerConflict')))
+        throw failure;
+      const advice = 'Leave them out, or tick "Take over fields that other tools manage".';
+      const problem = `Another tool manages fields of ${keyOf(body.metadata)}.`;
+      throw new Error(`${problem} ${advice}\n${messageOf(failure)}`);
+    });
   }
 
   async function makePlan() {
@@ -50,10 +44,25 @@
     type Read = { applications: AppObject[]; notes: string[] };
     const { applications, notes } = await ask<Read>('/v1/manifests', { body });
     planned = applications;
-    const rehearsed = await apply(applications, '&dryRun=All');
-    const diffs = await Promise.all(rehearsed.map(diffOf));
-    const answer = await planFor(applications);
-    return { applications, diffs, ...answer, warnings: [...notes, ...(answer.warnings ?? [])] };
+    const dryRuns = [];
+    for (const app of applications) dryRuns.push(await apply(app, '&dryRun=All'));
+    const answer = await planOf(dryRuns);
+    return { ...answer, applications, warnings: [...notes, ...answer.warnings] };
+  }
+
+  async function run({ applications, writes }: AppPlan & { applications: AppObject[] }) {
+    const keys = applications.map((app) => keyOf(app.metadata));
+    for (const [index, app] of applications.entries()) {
+      await commit(writes[index], (resourceVersion) =>
+        apply({ ...app, metadata: { ...app.metadata, resourceVersion } }),
+      ).catch((failure) => {
+        if (keys.length === 1) throw failure;
+        const [done, rest] = [keys.slice(0, index), keys.slice(index)].map((part) =>
+          part.join(', '),
+        );
+        throw new Error(`${messageOf(failure)}\nApplied: ${done || 'none'}\nNot applied: ${rest}`);
+      });
+    }
   }
 
   async function open(chosen?: File) {
@@ -66,7 +75,9 @@
   verb="Apply"
   {plan}
   {onclose}
-  run={({ applications }) => apply(applications)}
+  {run}
+  facts={factsOf}
+  hasInput={!!text.trim()}
   command="krakectl apply -f {word(file)}{option}{force ? ' --force-conflicts' : ''}"
 >
   {#snippet form()}
@@ -100,7 +111,7 @@
         <button
           class={{ primary: !plan }}
           disabled={!text.trim()}
-          onclick={() => (plan = makePlan())}
+          onclick={() => (plan = () => makePlan())}
         >
           Show the plan
         </button>
@@ -108,8 +119,8 @@
     </div>
   {/snippet}
   {#snippet children(plan)}
-    {#each plan.diffs as { key, changes }, index (index)}
-      <h3>Changes of {key}</h3>
+    {#each plan.writes as { app, changes }, index (index)}
+      <h3>Changes of {keyOf(app)}</h3>
       <Changes {changes} />
     {/each}
     <PlanView {plan} />

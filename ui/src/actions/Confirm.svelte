@@ -6,7 +6,7 @@
   import Dialog from './Dialog.svelte';
 
   let { app, onclose }: { app: AppKey; onclose: () => void } = $props();
-  const plan = $derived(ask<AppObject>(appPath(app)).then(({ status }) => status?.losses ?? []));
+  const plan = async () => (await ask<AppObject>(appPath(app))).status?.losses ?? [];
 
   /** Confirms the losses that the plan has shown, and no later one. */
   async function run(losses: Loss[]) {

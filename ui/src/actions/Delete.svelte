@@ -15,12 +15,12 @@
   const where = $derived(known?.several ? ' at each site' : '');
   let keeps = $state(false);
 
-  async function makePlan(path: string) {
+  async function plan() {
+    const path = appPath(app);
     const { uid } = (await ask<AppObject>(path)).metadata;
     await send(`${path}?dryRun=All`, { method: 'DELETE' });
     return { uid };
   }
-  const plan = $derived(makePlan(appPath(app)));
 
   async function run(preconditions: { uid?: string }) {
     // The node refuses this if a site is too old to keep volumes. Nothing is deleted then.

@@ -4,7 +4,7 @@
   import { live } from '../lib/live.svelte';
   import type { AppKey } from '../lib/types';
   import Dialog from './Dialog.svelte';
-  import { planPatch } from './plan';
+  import { commit, factsOf, planOf } from './plan';
   import PlanView from './PlanView.svelte';
 
   let { app, onclose }: { app: AppKey; onclose: () => void } = $props();
@@ -13,12 +13,15 @@
   const hasData = $derived(!!live.appByKey.get(keyOf(app))?.data.length);
   const flags = $derived(`--to ${site || 'SITE'}${hasData ? ' --copy-data' : ''}`);
 
-  function patch() {
+  function patch(resourceVersion?: string) {
     // A merge patch would keep the `volumes` of an earlier request.
     const pin = { site, requestedAt: new Date().toISOString(), volumes: hasData ? 'copy' : null };
-    return { spec: { placement: { pin: site === AUTOMATIC ? null : pin } } };
+    const placement = { pin: site === AUTOMATIC ? null : pin };
+    return { metadata: { resourceVersion }, spec: { placement } };
   }
-  const plan = $derived(site ? planPatch(app, patch()) : undefined);
+  const plan = $derived(
+    site ? async () => planOf([await merge(appPath(app), patch(), true)]) : undefined,
+  );
 </script>
 
 <Dialog
@@ -26,7 +29,8 @@
   verb="Move"
   {plan}
   {onclose}
-  run={() => merge(appPath(app), patch())}
+  facts={factsOf}
+  run={({ writes }) => commit(writes[0], (version) => merge(appPath(app), patch(version)))}
   command="krakectl move {argument(app)} {site === AUTOMATIC ? '--auto' : flags}"
 >
   {#snippet form()}
@@ -42,9 +46,6 @@
   {#snippet children(plan)}
     {#if site !== AUTOMATIC}
       <p class="muted">
-        {#if plan.decisions[0]?.chosen?.site !== site}
-          <b>{site} cannot take the application now.</b> It moves as soon as that changes.
-        {/if}
         It stays pinned to {site} until you let the federation choose again.
       </p>
     {/if}

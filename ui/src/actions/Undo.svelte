@@ -1,38 +1,33 @@
 <!-- @component Goes back to the manifests and overrides of an earlier revision. -->
 <script lang="ts">
-  import { argument, ask, keyOf, writeQuery } from '../lib/api.svelte';
-  import type { AppObject } from '../lib/kubernetes';
+  import { argument, keyOf, send, writeQuery } from '../lib/api.svelte';
   import type { AppKey, Revision } from '../lib/types';
-  import { changes, ofRevision } from './changes';
   import Changes from './Changes.svelte';
   import Dialog from './Dialog.svelte';
-  import { planFor } from './plan';
+  import { commit, factsOf, planOf } from './plan';
   import PlanView from './PlanView.svelte';
 
-  let {
-    app,
-    from,
-    to,
-    onclose,
-  }: { app: AppKey; from: Revision; to: Revision; onclose: () => void } = $props();
-  const undo = (isDryRun: boolean) =>
-    ask<AppObject>(`/v1/revisions/${keyOf(app)}${writeQuery(isDryRun)}`, {
-      body: { revision: to.number },
+  let { app, to, onclose }: { app: AppKey; to: Revision; onclose: () => void } = $props();
+  const undo = (isDryRun: boolean, metadata?: { resourceVersion: string }) =>
+    send(`/v1/revisions/${keyOf(app)}${writeQuery(isDryRun)}`, {
+      body: { revision: to.number, metadata },
     });
-  const plan = $derived(undo(true).then((undone) => planFor([undone])));
+  const plan = async () => planOf([await undo(true)]);
 </script>
 
 <Dialog
   title="Go back to revision {to.number} of {keyOf(app)}"
   verb="Undo"
   {plan}
-  run={() => undo(false)}
+  facts={factsOf}
+  run={({ writes }) => commit(writes[0], (resourceVersion) => undo(false, { resourceVersion }))}
   {onclose}
   command="krakectl rollout undo {argument(app)} --to-revision {to.number}"
 >
   {#snippet children(plan)}
+    {#if to.failed}<p class="note bad">Revision {to.number} has failed before.</p>{/if}
     <p>These fields change. The placement policy stays as it is.</p>
-    <Changes changes={changes(ofRevision(from), ofRevision(to))} />
+    <Changes changes={plan.writes[0].changes} />
     <PlanView {plan} />
   {/snippet}
 </Dialog>

@@ -1,7 +1,6 @@
 // The difference between two versions of an application, field by field.
 import { titleOf, type Manifest } from '../lib/manifests.ts';
 import type { AppObject } from '../lib/kubernetes';
-import type { Revision } from '../lib/types';
 
 export interface Version {
   manifests: unknown[];
@@ -15,11 +14,6 @@ export interface Change {
   from?: string;
   to?: string;
 }
-
-export const ofRevision = ({ manifests, overrides, expose }: Revision): Version => ({
-  manifests,
-  rest: { overrides, expose },
-});
 
 export function ofObject(app?: AppObject): Version {
   const { source, ...rest } = app?.spec ?? {};

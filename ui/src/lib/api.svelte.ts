@@ -25,6 +25,18 @@ export interface Options {
   signal?: AbortSignal;
 }
 
+/** An answer of the node other than success. */
+export class Refusal extends Error {
+  status: number;
+  /** The reasons of the causes in a Kubernetes `Status`. */
+  reasons: string[];
+
+  constructor(text: string, status: number, causes: { reason: string }[] = []) {
+    super(text);
+    [this.status, this.reasons] = [status, causes.map(({ reason }) => reason)];
+  }
+}
+
 export async function send(path: string, options: Options = {}): Promise<Response> {
   const used = secret;
   const response = await fetch(path, {
@@ -42,7 +54,7 @@ export async function send(path: string, options: Options = {}): Promise<Respons
   if (response.status === 401 && used === secret && path !== '/v1/session') session.secret = null;
   const problem = await response.json().catch(() => ({}));
   const text = problem.detail ?? problem.message ?? `The node answered ${response.status}.`;
-  throw new Error(text);
+  throw new Refusal(text, response.status, problem.details?.causes);
 }
 
 export const ask = async <T>(path: string, options?: Options): Promise<T> =>
@@ -52,8 +64,8 @@ export const ask = async <T>(path: string, options?: Options): Promise<T> =>
 export const writeQuery = (isDryRun: boolean) =>
   `?fieldManager=krakectl${isDryRun ? '&dryRun=All' : ''}`;
 
-export const merge = <T>(path: string, body: unknown, isDryRun = false) =>
-  ask<T>(path + writeQuery(isDryRun), {
+export const merge = (path: string, body: unknown, isDryRun = false) =>
+  send(path + writeQuery(isDryRun), {
     method: 'PATCH',
     body,
     headers: { 'content-type': 'application/merge-patch+json' },

@@ -4,7 +4,7 @@ import type { AppKey, Loss } from './types';
 
 /** An Application as the Kubernetes API has it. */
 export interface AppObject {
-  metadata: AppKey & { uid?: string };
+  metadata: AppKey & { uid?: string; generation?: number; resourceVersion?: string };
   spec: { source?: { manifests?: unknown[] } };
   status?: { losses?: Loss[] };
 }

@@ -135,5 +135,6 @@ export const chartTime = (time: number) =>
   live.playedDay.length ? playedTime(time, live.playedDay) : moment(time);
 
 const covers = (names: string[] = [], name: string) => names.includes('*') || names.includes(name);
+export const mayList = (namespace: string) => covers(live.user?.list, namespace);
 export const mayEdit = (namespace: string) => covers(live.user?.edit, namespace);
 export const mayOperate = (site: string) => covers(live.user?.sites, site);

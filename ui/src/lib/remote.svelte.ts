@@ -1,9 +1,11 @@
 // Data that a page asks for by itself, because the event stream does not carry it.
 import { untrack } from 'svelte';
-import { ask, messageOf } from './api.svelte';
+import { Refusal, ask, messageOf } from './api.svelte';
 
 const TIMEOUT_MILLIS = 30_000;
 const RETRY_MILLIS = 5000;
+/** Each request without permission leaves an audit record. */
+const FORBIDDEN_RETRY_MILLIS = 300_000;
 
 export interface Remote<T> {
   /** The last answer. It stays while a newer one is loading or has failed. */
@@ -33,15 +35,17 @@ export function remote<T>(request: () => Request, everySeconds = 10, delayMillis
     const stop = new AbortController();
     const load = async () => {
       const start = Date.now();
+      let retry = RETRY_MILLIS;
       try {
         const signal = AbortSignal.any([stop.signal, AbortSignal.timeout(TIMEOUT_MILLIS)]);
         const answer = await ask<T>(path, { body, signal });
         if (!stop.signal.aborted) [value, error, answered] = [answer, '', text];
       } catch (failure) {
         if (!stop.signal.aborted) error = messageOf(failure);
+        if (failure instanceof Refusal && failure.status === 403) retry = FORBIDDEN_RETRY_MILLIS;
       }
       // An open page keeps a node busy for a tenth of the time at most.
-      const pause = error ? RETRY_MILLIS : Math.max(everySeconds * 1000, (Date.now() - start) * 10);
+      const pause = error ? retry : Math.max(everySeconds * 1000, (Date.now() - start) * 10);
       if (!stop.signal.aborted) timer = setTimeout(refresh, pause);
     };
     const refresh = () => (document.hidden ? (timer = setTimeout(refresh, 1000)) : load());

@@ -3,7 +3,7 @@
   import Delete from '../actions/Delete.svelte';
   import Move from '../actions/Move.svelte';
   import { isNamespace, keyOf, nameOf } from '../lib/api.svelte';
-  import { ago, live, mayEdit } from '../lib/live.svelte';
+  import { ago, live, mayEdit, mayList } from '../lib/live.svelte';
   import { links } from '../lib/route.svelte';
   import AppSites from '../parts/AppSites.svelte';
   import AppState from '../parts/AppState.svelte';
@@ -59,20 +59,29 @@
     </div>{/if}
   {#if app.wishes}<p class="note">Preferences not met: <Prose text={app.wishes} /></p>{/if}
   <Data {app} />
-  <div class="sides">
-    <Pods {app} />
-    <Events {app} />
-  </div>
-  <Jobs apps={[app]} />
-  <Placement {app}><Traffic {app} /><Revisions {app} /></Placement>
-  <Manifests {app} />
-  <History {app} />
+  {#if mayList(namespace)}
+    <div class="sides">
+      <Pods {app} />
+      <Events {app} />
+    </div>
+    <Jobs apps={[app]} />
+    <Placement {app}><Traffic {app} /><Revisions {app} /></Placement>
+    <Manifests {app} />
+    <History {app} />
+  {:else}
+    <Jobs apps={[app]} />
+    <p class="empty">
+      You see this application as the operator of its site. Its pods, events, decisions and history
+      need the role <code>view</code> in the namespace {namespace}.
+    </p>
+  {/if}
 {:else}
   <Title text={nameOf(key)} />
   <p class="empty">
-    This application does not exist, or you may not see it. <a href={links.apps}>
-      Show all applications.
-    </a>
+    {mayList(namespace)
+      ? 'This application does not exist.'
+      : `You have no permission to list the applications of the namespace ${namespace}.`}
+    <a href={links.apps}> Show all applications. </a>
   </p>
 {/if}
 {#if action === 'confirm'}<Confirm app={key} {onclose} />{/if}

@@ -7,6 +7,7 @@
   import type { App } from '../lib/types';
   import AppTable from '../parts/AppTable.svelte';
   import Choice from '../parts/Choice.svelte';
+  import Limits from '../parts/Limits.svelte';
   import Title from '../parts/Title.svelte';
 
   let isApplying = $state(false);
@@ -77,10 +78,9 @@
       here.
     </p>
   {:else}
-    <p class="empty">
-      Your namespaces have no applications. Ask an administrator if you expect some.
-    </p>
+    <p class="empty">There are no applications that you may list.</p>
   {/if}
+  <Limits />
 </div>
 {#if isApplying}<Apply onclose={() => (isApplying = false)} />{/if}
 

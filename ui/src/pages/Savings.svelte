@@ -20,6 +20,7 @@
   import Card from '../parts/Card.svelte';
   import Choice from '../parts/Choice.svelte';
   import Command from '../parts/Command.svelte';
+  import Limits from '../parts/Limits.svelte';
   import Loaded from '../parts/Loaded.svelte';
   import NoRecords from '../parts/NoRecords.svelte';
   import Saved from '../parts/Saved.svelte';
@@ -69,6 +70,7 @@
   </button>
 </Title>
 {#if error}<p class="note bad" role="alert">{sentence(error)}</p>{/if}
+<Limits />
 <Loaded from={answer}>
   {#snippet children(report)}
     {const { total } = $derived(report)}

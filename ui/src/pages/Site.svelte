@@ -5,10 +5,12 @@
   import { isCutOff, lastHeard, stateOf } from '../lib/sites';
   import AppTable from '../parts/AppTable.svelte';
   import Card from '../parts/Card.svelte';
+  import Limits from '../parts/Limits.svelte';
   import State from '../parts/State.svelte';
   import Title from '../parts/Title.svelte';
   import Backends from './site/Backends.svelte';
   import Coming from './site/Coming.svelte';
+  import Jobs from './site/Jobs.svelte';
   import Metrics from './site/Metrics.svelte';
   import RoundTrips from './site/RoundTrips.svelte';
 
@@ -61,7 +63,9 @@
         None of your applications runs here. <a href={links.apps}>Open one to see why.</a>
       </p>
     {/if}
+    <Limits />
   </Card>
+  <Jobs {name} />
 {:else}
   <Title text={name} />
   <p class="empty">

@@ -8,6 +8,7 @@
   import RankedMap from '../map/RankedMap.svelte';
   import Card from '../parts/Card.svelte';
   import Command from '../parts/Command.svelte';
+  import Limits from '../parts/Limits.svelte';
   import Loaded from '../parts/Loaded.svelte';
   import Title from '../parts/Title.svelte';
   import Controls from './what-if/Controls.svelte';
@@ -24,7 +25,7 @@
     REST_MILLIS,
   );
   const changes = $derived(answer.error ? [] : (answer.value?.moves ?? []));
-  const moves = $derived(changes.flatMap(({ from, to }) => (to ? { from, to } : [])));
+  const moves = $derived(changes.flatMap(({ from, to, job }) => (to ? { from, to, job } : [])));
   const flows = $derived(flowsOf(moves.map((move) => ({ ...move, isActive: true }))));
   const ranked = $derived(
     rank(
@@ -35,7 +36,7 @@
   );
   const apps = $derived.by(() => {
     const after = new Map(live.appsAt);
-    for (const { from, to } of moves) {
+    for (const { from, to } of moves.filter((move) => !move.job)) {
       if (from) after.set(from, Math.max((after.get(from) ?? 0) - 1, 0));
       after.set(to, (after.get(to) ?? 0) + 1);
     }
@@ -67,6 +68,7 @@
         </button>
       {/each}
     </div>{/snippet}
+  <Limits />
   <Loaded from={answer}>
     {#snippet children(result)}<Outcome {result} />{/snippet}
   </Loaded>

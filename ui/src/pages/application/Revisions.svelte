@@ -13,13 +13,13 @@
     () => ({ path: `/v1/revisions/${keyOf(app)}?consistency=local`, version: app.version }),
     60,
   );
-  let undo = $state.raw<{ app: AppKey; from: Revision; to: Revision }>();
+  let undo = $state.raw<{ app: AppKey; to: Revision }>();
 </script>
 
 <Card title="Revisions">
   <Loaded from={answer}>
     {#snippet children({ revisions })}
-      {const from = $derived(revisions.at(-1)!)}
+      {const newest = $derived(revisions.at(-1)!)}
       <Paged items={revisions.toReversed()} size={4}>
         {#snippet children(rows)}
           <ol class="lines">
@@ -29,11 +29,12 @@
                   <span>
                     <b>Revision {to.number}</b>
                     {to.lastReady ? '(the last that was ready)' : ''}
+                    {#if to.failed}<span class="chip">failed</span>{/if}
                   </span>
-                  {#if to === from}
+                  {#if to === newest}
                     <span class="chip">current</span>
                   {:else if mayEdit(app.namespace) && !to.hidden && !isNamespace(app)}
-                    <button class="small" onclick={() => (undo = { app, from, to })}>
+                    <button class="small" onclick={() => (undo = { app, to })}>
                       Undo…<span class="unseen"> to revision {to.number}</span>
                     </button>
                   {/if}

@@ -28,6 +28,8 @@
         </ol>
       {/snippet}
     </Paged>
+  {:else if !live.user?.list.length}
+    <p class="empty">Only the users of a namespace may read its moves.</p>
   {:else if live.apps.length}
     <p class="empty">
       No application has moved yet. <a href={links.whatIf}>See what would make one move.</a>

@@ -2,8 +2,9 @@
 <script lang="ts">
   import { keyOf } from '../../lib/api.svelte';
   import { count, euros, grams, number, type Amount } from '../../lib/format';
-  import type { AppKey, Simulation } from '../../lib/types';
+  import type { Change, Simulation } from '../../lib/types';
   import AppLink from '../../parts/AppLink.svelte';
+  import JobLink from '../../parts/JobLink.svelte';
   import Paged from '../../parts/Paged.svelte';
   import Prose from '../../parts/Prose.svelte';
   import State from '../../parts/State.svelte';
@@ -11,8 +12,10 @@
 
   let { result }: { result: Simulation } = $props();
   const { moves, unplaced } = $derived(result);
-  /** An application at several sites has a change for each copy. */
-  const applications = (changes: AppKey[]) => number(new Set(changes.map(keyOf)).size);
+  /** An application at several sites has a change for each copy, and an array for each part. */
+  const distinct = (changes: Change[]) =>
+    number(new Set(changes.map((change) => `${change.job} ${keyOf(change)}`)).size);
+  const jobs = $derived(result.jobs ? ` and ${count(result.jobs, 'Job')}` : '');
 
   function change(key: keyof Simulation['before'], format: Amount) {
     const [before, after] = [result.before[key], result.after[key]];
@@ -28,12 +31,12 @@
 <div class="columns tiles" role="status">
   <Tile
     label="Would move"
-    value={applications(moves)}
-    detail="of {count(result.applications, 'application')}"
+    value={distinct(moves)}
+    detail="of {count(result.applications, 'application')}{jobs}"
   />
   <Tile
     label="Would find no place"
-    value={applications(unplaced)}
+    value={distinct(unplaced)}
     tone={unplaced.length ? 'bad' : undefined}
     detail="or would wait for their site"
   />
@@ -42,7 +45,7 @@
 </div>
 {#if result.unknown}
   <p class="note small">
-    The estimates leave out {count(result.unknown, 'application')}, because a site lacks a value.
+    The estimates leave out {number(result.unknown)} of them, because a site lacks a value.
   </p>
 {/if}
 <Paged items={[...unplaced.map((app) => ({ ...app, to: '' })), ...moves]} size={10}>
@@ -50,7 +53,9 @@
     <ul class="lines">
       {#each rows as app, index (index)}
         <li>
-          <AppLink {app} />
+          {#if app.job}Job <JobLink namespace={app.namespace} name={app.name} />{:else}<AppLink
+              {app}
+            />{/if}
           {app.from ?? 'no site'} →
           {#if app.to}<b>{app.to}</b>{:else}<State state="Unplaceable" />{/if}
           <p class="small muted"><Prose text={app.reason} /></p>

@@ -166,13 +166,14 @@ fi
 etcd=http://127.0.0.1:2379
 start etcd --data-dir etcd --listen-client-urls $etcd --advertise-client-urls $etcd
 start containerd --config containerd.toml
+# With WatchList, a watch without a version needs notifications of progress, which this etcd lacks.
 start kube-apiserver --etcd-servers $etcd --advertise-address "$ADDRESS" --secure-port "$PORT" \
   --service-cluster-ip-range 10.96.0.0/16 --authorization-mode RBAC --allow-privileged \
   --tls-cert-file admin.crt --tls-private-key-file admin.key --client-ca-file ca.crt \
   --service-account-issuer https://kubernetes.default.svc \
   --service-account-key-file admin.crt --service-account-signing-key-file admin.key \
   --kubelet-client-certificate admin.crt --kubelet-client-key admin.key \
-  --kubelet-preferred-address-types InternalIP
+  --kubelet-preferred-address-types InternalIP --feature-gates WatchList=false
 await ctr --namespace k8s.io images import image.tar
 ! "$HAS_GUARD" || import_node
 await kubectl get --raw /readyz

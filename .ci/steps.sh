@@ -65,11 +65,13 @@ lint_scripts() {
   need ruff
   need mypy
   need go go-nocgo
+  need mvn maven
   git ls-files -z '*.sh' .ci | xargs -0 shellcheck
   local python=(testnet/src/openstack tests/system/workflows)
   ruff check --no-cache --isolated --select E,F --line-length 100 "${python[@]}"
   mypy --cache-dir "$cache/mypy-cache" --disallow-untyped-defs --ignore-missing-imports \
     --disable-error-code import-untyped "${python[@]}"
+  mvn --batch-mode --no-transfer-progress --file tests/system/java checkstyle:check
   # The modules of the conformance tests and the operators would compile most of Kubernetes.
   for module in testnet/{firewall,vsphere} tests/system/{data/storage,https/programs} \
     crates/api/kube-api/generate; do
@@ -114,7 +116,7 @@ lint_rust() {
 lints() {
   step format cargo fmt --all --check
   step "licences and sources of crates" lint_dependencies
-  step "shell, Python and Go" lint_scripts
+  step "shell, Python, Java and Go" lint_scripts
   step "the dashboard's sources" lint_dashboard
   step "the manual as a book" lint_book
   step "clippy, with all suites and benchmarks" lint_rust

@@ -39,6 +39,7 @@ fn resource(plural: &str) -> (&'static str, Scope) {
         }
         "endpointslices" => ("/apis/discovery.k8s.io/v1", Scope::Namespaced),
         "networkpolicies" => ("/apis/networking.k8s.io/v1", Scope::Namespaced),
+        "poddisruptionbudgets" => ("/apis/policy/v1", Scope::Namespaced),
         "jobs" | "cronjobs" => ("/apis/batch/v1", Scope::Namespaced),
         "roles" | "rolebindings" => ("/apis/rbac.authorization.k8s.io/v1", Scope::Namespaced),
         "clusterroles" => ("/apis/rbac.authorization.k8s.io/v1", Scope::Cluster),
@@ -85,6 +86,7 @@ pub(crate) fn send(kubeconfig: &Path, method: Method, path: &str, body: Option<&
     let media = match method {
         // Only a server-side apply has to name its manager.
         Method::PATCH if path.contains("fieldManager=") => "application/apply-patch+yaml",
+        Method::PATCH if body.is_some_and(Value::is_array) => "application/json-patch+json",
         Method::PATCH => "application/merge-patch+json",
         _ => "application/json",
     };
@@ -139,7 +141,7 @@ impl Site {
         send(&self.api_kubeconfig, Method::GET, path, None)
     }
 
-    /// The node's answer to any request. A PATCH is a merge patch.
+    /// The node's answer to any request. A PATCH is a merge patch, or a JSON patch if it is a list.
     pub fn request(&self, method: Method, path: &str, body: Option<&Value>) -> Output {
         send(&self.api_kubeconfig, method, path, body)
     }

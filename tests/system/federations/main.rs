@@ -49,6 +49,7 @@ mod restart;
 mod restarts;
 mod restricted;
 mod roles;
+mod round_trips;
 mod savings;
 mod sealed;
 mod sealed_accidents;

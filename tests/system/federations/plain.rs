@@ -113,3 +113,45 @@ fn set_waits_for_a_workload_that_was_just_installed_and_for_all_its_sites() {
     let stored = node(&net).get(&["applications", "objects"]).unwrap();
     assert_eq!(stored["status"]["sites"], "2/2");
 }
+
+#[test]
+fn divided_pods_keep_their_budget_and_finish_a_rollout_while_a_site_is_lost() {
+    let net = Testnet::small(&["--sites", "3"]);
+    let node = node(&net);
+    let policy = json!({"apiVersion": "krake.dev/v1", "kind": "Application",
+        "metadata": {"name": "objects"},
+        "spec": {"source": {"namespace": {}}, "placement": {"sites": 3, "replicas": "divide"}}});
+    let budget = json!({"apiVersion": "policy/v1", "kind": "PodDisruptionBudget",
+        "metadata": {"name": "web"},
+        "spec": {"minAvailable": 5, "selector": {"matchLabels": {"app": "web"}}}});
+    let mut web = app("web", "10m", "carbon")["spec"]["source"]["manifests"][0].take();
+    web["spec"]["replicas"] = 6.into();
+    for object in [&policy, &budget, &web] {
+        succeeded(&node.apply(object));
+    }
+    let each_site_keeps = |sites: &[&str], pods: u64| {
+        for site in sites {
+            wait_for(&format!("{site} must keep {pods} pods"), SOON, || {
+                let budget = in_cluster(&net, site, "poddisruptionbudgets", "web")?;
+                (budget["spec"]["minAvailable"] == pods).then_some(())
+            });
+        }
+    };
+    each_site_keeps(&["dresden", "paris", "stockholm"], 1);
+
+    net.run(&["chaos", "kill", "stockholm"]);
+    each_site_keeps(&["dresden", "paris"], 2);
+    web["spec"]["template"]["spec"]["containers"][0]["image"] = "nginx:2".into();
+    succeeded(&node.apply(&web));
+    node.watch(&["deployments", "web"], "the rollout ends", SOON, |web| {
+        let status = &web["status"];
+        let counters = [
+            "replicas",
+            "updatedReplicas",
+            "readyReplicas",
+            "availableReplicas",
+        ];
+        let is_observed = status["observedGeneration"] == web["metadata"]["generation"];
+        (is_observed && counters.iter().all(|key| status[key] == 6)).then_some(())
+    });
+}

@@ -103,6 +103,7 @@ impl Table {
         // Each of several joined files may begin with a byte order mark. With CRLF, the CSV reader
         // would give each row the number of the line before it.
         let text = text.replace('\u{feff}', "").replace("\r\n", "\n");
+        let mut first_row = StringRecord::new();
         for delimiter in *b",;\t" {
             let mut reader = ReaderBuilder::new();
             reader.delimiter(delimiter).comment(Some(b'#'));
@@ -116,6 +117,10 @@ impl Table {
                 }
             }
             if headers.is_empty() {
+                let first = rows.into_iter().find(|row| row.len() > 1);
+                if let Some(row) = first.filter(|row| row.len() > first_row.len()) {
+                    first_row = row;
+                }
                 continue;
             }
             let ends = headers.iter().skip(1).map(|(at, _)| *at);
@@ -134,10 +139,8 @@ impl Table {
             ensure!(!understood.is_empty(), "it has no values: {}", times.form());
             return Ok(understood);
         }
-        bail!(
-            "it has no columns for the time and the site: {}",
-            times.form()
-        )
+        ensure!(!first_row.is_empty(), "it has no columns: {}", times.form());
+        bail!("{}; {}", header::why_none(&first_row), times.form())
     }
 
     /// Adds the values of another table. The two may overlap where they agree.
@@ -225,6 +228,10 @@ impl Reader {
                 table.unused.insert(name.clone());
             }
         }
+        ensure!(
+            !columns.is_empty() || table.unused.is_empty(),
+            header::unknown(table.unused.iter().map(String::as_str))
+        );
         let mut clock = Clock::new(times, header.time_zone(), hints.time_zone.as_ref());
         clock.has_stray_offsets = header.has_units_below;
         clock.is_day_first = header.is_entso_e();
@@ -375,7 +382,27 @@ mod tests {
             let error = day(&format!("hour,site,price\n{rows}")).unwrap_err();
             assert!(format!("{error:#}").starts_with(expected), "{error:#}");
         }
-        let error = day("when,where\n").unwrap_err();
-        assert!(error.to_string().contains("no columns"), "{error}");
+    }
+
+    #[test]
+    fn a_column_that_is_not_understood_is_named() {
+        for (text, expected) in [
+            (
+                "when;where\n",
+                "no column is known as the time, among `when`, `where`",
+            ),
+            (
+                "Time,Dirt Level\n7,1",
+                "no metric is known for `Dirt Level`:",
+            ),
+            (
+                "time,zone,Dirt Level\n7,DE,1",
+                "no metric is known for `Dirt Level`:",
+            ),
+            ("words", "it has no columns"),
+        ] {
+            let error = day(text).unwrap_err();
+            assert!(error.to_string().starts_with(expected), "{error}");
+        }
     }
 }

@@ -60,12 +60,31 @@ Oct 26, 2025 3:00 AM;Oct 26, 2025 4:00 AM;1,250.00",
 2025-10-26T03:00+01:00,0,1250,"#,
         ",time,zone,price [ct/kWh]
 0,2025-10-26T00:00Z,DE,8\n1,2025-10-26T01:00Z,DE,-0.2\n2,2025-10-26T02:00Z,DE,125",
+        "HourUTC;HourDK;PriceArea;SpotPriceDKK;SpotPriceEUR
+2025-10-26 02:00;2025-10-26 03:00;DE;9325,000000;1250,000000
+2025-10-26 01:00;2025-10-26 02:00;DE;-14,920000;-2,000000
+2025-10-26 00:00;2025-10-26 02:00;DE;596,800000;80,000000",
         "date,time,DE [EUR/MWh]
 2025-10-26,00:00-01:00,80\n2025-10-26,01:00-02:00,-2\n2025-10-26,02:00-03:00,1250",
     ] {
         let (table, _) = read(&[export], &Hints::default()).unwrap();
         let expected = [(0, 0.08), (60, -0.002), (120, 1.25)];
         assert_eq!(values(&table, "DE", "price"), expected, "{export}");
+    }
+}
+
+#[test]
+fn carbon_is_read_under_its_other_usual_names() {
+    let hints = Hints {
+        zone: Some("DK1".to_owned()),
+        ..Hints::default()
+    };
+    for export in [
+        "Time,Carbon Intensity\n2025-10-26 00:00:00,51.5",
+        "Minutes5UTC;Minutes5DK;PriceArea;CO2Emission\n2025-10-26 00:00;2025-10-26 02:00;DK1;51,5",
+    ] {
+        let (table, _) = read(&[export], &hints).unwrap();
+        assert_eq!(values(&table, "DK1", "carbon"), [(0, 51.5)], "{export}");
     }
 }
 

@@ -8,7 +8,11 @@ use super::{Hints, zones};
 
 /// Names of the column with the time.
 const TIME: &[&str] = &["hour", "time", "datetime", "timestamp"];
-/// Its names at SMARD, whose times are German without saying so.
+/// Names of the column with the date.
+const DATE: &[&str] = &["date", "datum"];
+/// The most columns that an error names.
+const NAMED_MAX: usize = 10;
+/// Names of the time at SMARD, whose times are German without saying so.
 const SMARD_TIME: &[&str] = &[
     "datum von",
     "start date",
@@ -19,6 +23,14 @@ const SMARD_TIME: &[&str] = &[
 ];
 /// Names of columns with the end of an interval. A value applies until the next one.
 const END: &[&str] = &["datum bis", "end date", "ende", "end"];
+/// Energinet's columns that repeat another one in Danish time or currency.
+const DANISH: &[&str] = &[
+    "hourdk",
+    "timedk",
+    "minutes5dk",
+    "spotpricedkk",
+    "dayaheadpricedkk",
+];
 
 /// Which column has what.
 pub(super) struct Header {
@@ -55,6 +67,47 @@ fn bare(name: &str) -> String {
     name.trim().to_lowercase()
 }
 
+/// The usual form of a column's name. Energinet's names imply their time zones and units.
+fn usual(name: &str) -> String {
+    match &*name.to_lowercase().replace([' ', '_'], "") {
+        "hourutc" | "timeutc" | "minutes5utc" => "time (UTC)".to_owned(),
+        "pricearea" => "zone".to_owned(),
+        "spotpriceeur" | "dayaheadpriceeur" => format!("{name} [EUR/MWh]"),
+        "co2emission" => format!("{name} [g/kWh]"),
+        "carbonintensity" | "co2intensity" => "carbon".to_owned(),
+        _ => name.to_owned(),
+    }
+}
+
+/// Says what these columns lack, none of which has a known metric.
+pub(super) fn unknown<'a>(names: impl Iterator<Item = &'a str>) -> String {
+    format!(
+        "no metric is known for {}: name a column `carbon` or `price`, or add a unit such as [g/kWh] or [EUR/MWh]",
+        quoted(names)
+    )
+}
+
+fn quoted<'a>(names: impl Iterator<Item = &'a str>) -> String {
+    Vec::from_iter(names.take(NAMED_MAX).map(|name| format!("`{name:.60}`"))).join(", ")
+}
+
+/// Says why the first row of a table is no header.
+pub(super) fn why_none(row: &StringRecord) -> String {
+    let is_time = |name: &&str| {
+        let name = bare(&usual(name));
+        [TIME, SMARD_TIME, DATE, &["mtu"]]
+            .concat()
+            .contains(&&*name)
+    };
+    match row.iter().any(|name| is_time(&name)) {
+        true => unknown(row.iter().filter(|name| !is_time(name))),
+        false => format!(
+            "no column is known as the time, among {}",
+            quoted(row.iter())
+        ),
+    }
+}
+
 /// The amount and the energy of the unit in a name: `g` and `kWh` for `gCO₂eq/kWh`.
 fn unit_of(name: &str) -> Option<(String, &'static str)> {
     let name = name.to_lowercase().replace('₂', "2").replace('€', "eur");
@@ -70,10 +123,11 @@ fn unit_of(name: &str) -> Option<(String, &'static str)> {
 impl Header {
     /// The header that a row is, if any. `below` is the next row.
     pub(super) fn of(row: &StringRecord, below: Option<&StringRecord>) -> Option<Self> {
+        let row = StringRecord::from_iter(row.iter().map(usual));
         let bare: Vec<String> = row.iter().map(bare).collect();
         let find = |wanted: &[&str]| bare.iter().position(|name| wanted.contains(&&**name));
         let site = find(&["site", "zone"]).or_else(|| find(&["zone id", "area"]));
-        let date = find(&["date", "datum"]);
+        let date = find(DATE);
         let time = find(TIME).or_else(|| find(&["mtu"]));
         let time = time.or_else(|| find(SMARD_TIME)).or(date)?;
         let units = below.filter(|below| {
@@ -125,6 +179,7 @@ impl Header {
                 && !name.is_empty()
                 && zones::bidding(name).is_none()
                 && !END.contains(&&*bare(name))
+                && !DANISH.contains(&&*lower)
                 && !hints.skipped.iter().any(is_skipped)
         };
         self.names.iter().enumerate().filter(is_other).collect()
@@ -177,7 +232,7 @@ impl Header {
         } else if self.site.is_none() {
             let zone = self.names.iter().find_map(|name| zones::bidding(name));
             let zone = zone.or(hints.zone.as_deref()).context(
-                "it has no columns for the time and the site: add a column `zone`, or name the zone of the whole file, as in --trace DE=FILE",
+                "it names no zone: add a column `zone`, or name the zone of the whole file, as in --trace DE=FILE",
             )?;
             for column in &mut columns {
                 column.zone = Some(zone.to_owned());

@@ -212,3 +212,33 @@ fn the_built_in_day_saves_carbon_and_cost_and_its_clock_stops() {
         "{replayed}"
     );
 }
+
+#[test]
+fn two_drains_of_a_plain_job_are_two_moves_and_a_loss_against_its_first_site() {
+    let net = &Testnet::small(&["--sites", "3", "--set", "testnet.hour=1s"]);
+    let job = krake_tests::jobs::job("default", "train", 2000, Duration::from_secs(3600));
+    succeeded(&net.site("dresden").apply(&job));
+    // The site at which the report has most recently seen the Job.
+    let site_after = |moves: usize| {
+        wait_for(&format!("{moves} moves are reported"), SOON, || {
+            let report = report(net, "dresden", "?by=site")?;
+            (report["total"]["moves"] == moves).then_some(())?;
+            let site = match report["moves"].as_array()?.last() {
+                Some(last) => &last["to"],
+                None => &report["groups"][0]["name"],
+            };
+            site.as_str().map(str::to_owned)
+        })
+    };
+    for moves in 0..2 {
+        let drain = format!("site drain {} --wait=false", site_after(moves));
+        succeeded(&ctl(net, &drain));
+    }
+    assert_eq!(site_after(2), "dresden");
+    let report = report(net, "dresden", "?namespace=default&app=objects").unwrap();
+    assert_eq!(report["moves"][0]["name"], "Job/train", "{report}");
+    let total = &report["total"];
+    let [actual, first] = [&total["actual"], &total["baselines"]["first"]];
+    let [actual, first] = [actual, first].map(|amounts| amounts["carbonGrams"].as_f64().unwrap());
+    assert!(actual > first, "{report}");
+}

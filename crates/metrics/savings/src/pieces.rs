@@ -1,7 +1,7 @@
 //! Cuts the runs of one application into the pieces that were accounted, and those that were not.
 
 use crate::history::{History, merged, outside, within};
-use crate::records::{Run, Span};
+use crate::records::{Run, Span, site_of};
 
 /// A part of a run.
 #[derive(Clone, Copy, Debug)]
@@ -62,10 +62,14 @@ impl<'a> Pieces<'a> {
     }
 }
 
-/// The moves among the runs of an application, which are ordered by their starts. Each is the run
-/// that was left, and the new one.
-pub(crate) fn moves<'a>(history: &History, runs: &'a [Run]) -> Vec<(&'a Run, &'a Run)> {
-    let mut moves = Vec::new();
+/// The moves among the runs of an application, which are ordered by their starts. Each is the place
+/// that was left, and the new run.
+pub(crate) fn moves<'a>(history: &History, runs: &'a [Run]) -> Vec<(&'a str, &'a Run)> {
+    // At its first site, a plain Job has shared the runs of its namespace.
+    let arrival = runs.first().filter(|run| {
+        run.app.is_job() && !run.continues && site_of(&run.first) != site_of(&run.place)
+    });
+    let mut moves = Vec::from_iter(arrival.map(|run| (&*run.first, run)));
     // The runs that have not ended, and the newest one.
     let mut candidates: Vec<&Run> = Vec::new();
     for run in runs {
@@ -78,7 +82,7 @@ pub(crate) fn moves<'a>(history: &History, runs: &'a [Run]) -> Vec<(&'a Run, &'a
         };
         let before = candidates.iter().copied().max_by_key(end);
         if let Some(before) = before.filter(|before| !run.continues && before.place != run.place) {
-            moves.push((before, run));
+            moves.push((&before.place, run));
         }
         candidates.retain(|earlier| earlier.to.is_none_or(|to| to > run.from));
         candidates.push(run);

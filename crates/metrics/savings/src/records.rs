@@ -125,7 +125,8 @@ const fn is_zero(millis: &u64) -> bool {
 pub struct Run {
     /// The application's identity.
     pub uid: AppUid,
-    /// Its name.
+    /// Its name. A plain Job has a key of its own from its second site on. Before that, it shares
+    /// the runs of its namespace.
     pub app: AppKey,
     /// Which of its sites the copy stands for. Each has its own baselines and moves.
     #[serde(default, skip_serializing_if = "is_first")]

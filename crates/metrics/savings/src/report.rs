@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use krake_model::Timestamp;
+use krake_model::jobs::title_of;
+use krake_model::plain::app_of;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -72,7 +74,7 @@ pub struct Move {
     pub time: Timestamp,
     /// The application's namespace.
     pub namespace: String,
-    /// Its name.
+    /// Its name, or a plain Job with its kind, as in `Job/train`.
     pub name: String,
     /// The place before.
     pub from: String,
@@ -152,6 +154,7 @@ impl<'a> Sums<'a> {
 
     fn group(&mut self, run: &Run) -> &mut Tally {
         let name = match self.question.by {
+            By::App if run.app.is_job() => app_of(&run.app.namespace).to_string(),
             By::App => run.app.to_string(),
             By::Namespace => run.app.namespace.clone(),
             By::Site => site_of(&run.place).to_owned(),
@@ -317,8 +320,8 @@ impl<'a> Sums<'a> {
             self.moves.push(Move {
                 time: Timestamp::from_millis(run.from),
                 namespace: run.app.namespace.clone(),
-                name: run.app.name.clone(),
-                from: before.place.clone(),
+                name: (run.app.job()).map_or_else(|| run.app.name.clone(), |job| title_of(&job)),
+                from: before.to_owned(),
                 to: run.place.clone(),
                 failover: run.failover,
             });

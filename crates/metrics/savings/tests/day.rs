@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use krake_model::plain::app_of_job;
 use krake_model::{AppKey, AppUid, Timestamp};
 use krake_savings::{
     Amounts, Book, By, Day, History, Hour, Period, Pod, Question, Report, Resident, Run, Size,
@@ -453,6 +454,50 @@ fn a_second_site_has_its_own_baselines_and_is_no_move() {
     let two = stored.report(By::App).total;
     assert_eq!((two.moves, two.hours), (0, one.hours * 2.0));
     assert_eq!(two.baselines.first, two.actual);
+}
+
+#[test]
+fn a_plain_job_that_moves_twice_has_two_moves_and_loses_against_its_first_site() {
+    let mut stored = play(&STEADY);
+    let steady = stored.runs.pop_first().unwrap().1;
+    let (pool, own) = (AppKey::new("lab", "objects"), app_of_job("lab", "train"));
+    // It starts a second pod at its last site.
+    let runs = [
+        (1, &pool, "SE-SE3"),
+        (2, &own, "FR"),
+        (2, &own, "DE"),
+        (2, &own, "DE"),
+    ];
+    let runs = runs
+        .into_iter()
+        .zip(1..)
+        .map(|((uid, app, place), hour)| Run {
+            uid: AppUid::new(uuid::Uuid::from_u128(uid)),
+            app: app.clone(),
+            place: place.to_owned(),
+            first: "SE-SE3".to_owned(),
+            from: START + hour * HOUR,
+            to: Some(START + (hour + 1) * HOUR),
+            of_jobs: true,
+            ..steady.clone()
+        });
+    stored.runs = runs
+        .map(|run| ((run.place.clone(), run.from), run))
+        .collect();
+    let report = stored.report(By::App);
+    let moves = report
+        .moves
+        .iter()
+        .map(|step| [&*step.name, &step.from, &step.to]);
+    let expected = [["Job/train", "SE-SE3", "FR"], ["Job/train", "FR", "DE"]];
+    assert_eq!(Vec::from_iter(moves), expected);
+    let groups = report
+        .groups
+        .iter()
+        .map(|group| (&*group.name, group.figures.moves));
+    assert_eq!(Vec::from_iter(groups), [("lab/objects", 2)]);
+    let [actual, first] = [report.total.actual, report.total.baselines.first];
+    assert!(actual.carbon_grams.unwrap() > 2.0 * first.carbon_grams.unwrap());
 }
 
 #[test]

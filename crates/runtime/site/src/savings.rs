@@ -1,6 +1,7 @@
 //! The history of energy, carbon and cost: each site writes its own part, and every node has all.
 
 mod accountant;
+mod moved;
 mod outbox;
 mod residents;
 mod retention;

@@ -19,6 +19,7 @@ use krake_spec::Defaults;
 use tokio::time::MissedTickBehavior;
 use tracing::warn;
 
+use super::moved::Past;
 use super::outbox::Outbox;
 use super::residents::{Payer, Surroundings, hash, stamp_of};
 use super::stored::{day_key, days, group_of, run_key, runs, watts_of};
@@ -50,6 +51,8 @@ struct Account {
     book: Book,
     /// The pods of Jobs that may have waited. The agent forgets such a Job at its end.
     waited: BTreeMap<u64, RunningJob>,
+    /// Where the Job of each pod was before. The catalog is read once for a pod.
+    pasts: BTreeMap<u64, Past>,
 }
 
 impl Accountant {
@@ -136,6 +139,7 @@ impl Accountant {
             backend: Arc::clone(backend),
             book: Book::new(&place, self.hour, self.watts.clone(), last, open),
             waited: BTreeMap::new(),
+            pasts: BTreeMap::new(),
             target,
         }
     }
@@ -175,12 +179,23 @@ impl Accountant {
             Some((pod.id, account.waited.get(&pod.id).copied().or_else(job)?))
         });
         account.waited = waited.collect();
+        let pasts = times.iter().filter_map(|pod| {
+            let known = account.pasts.remove(&pod.id);
+            Some((
+                pod.id,
+                known.or_else(|| Past::read(&self.federation, &pod.app))?,
+            ))
+        });
+        account.pasts = pasts.collect();
         let seed = stamp_of(moment.sites());
         let assigned = self.agent.generations_at(backend).into_iter();
         let stamps = BTreeMap::from_iter(assigned.map(|(uid, generation, epoch)| {
             (uid, hash((seed, generation, epoch.term, epoch.index)))
         }));
-        let payer = |pod: &PodTime| Payer::of(pod, account.waited.get(&pod.id).copied(), self.hour);
+        let payer = |pod: &PodTime| {
+            let job = account.waited.get(&pod.id).copied();
+            Payer::of(pod, job, account.pasts.get(&pod.id), self.hour)
+        };
         let pods = times.iter().map(|pod| {
             let payer = payer(pod);
             Pod {
@@ -188,7 +203,9 @@ impl Accountant {
                 account: payer.account(pod, place),
                 stamp: match payer {
                     // No assignment here tells of a change of the namespace's policy.
-                    Payer::Pool(_) => Some(hash((seed, now / self.hour.saved_every()))),
+                    Payer::Pool(_) | Payer::Moved(..) => {
+                        Some(hash((seed, now / self.hour.saved_every())))
+                    }
                     Payer::App(uid) | Payer::Job(uid, _) => stamps.get(&uid).copied(),
                 },
                 size: Size::of_pod(

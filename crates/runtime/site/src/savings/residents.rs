@@ -18,6 +18,7 @@ use krake_workload::needs::Needs;
 use serde::Deserialize as _;
 use serde_json::Value;
 
+use super::moved::{MovedJob, Past};
 use super::stored::runs_prefix;
 use crate::agent::{RunningJob, account_named};
 
@@ -50,7 +51,7 @@ pub(super) fn stamp_of(sites: &[SiteState]) -> u64 {
 
 /// Whom a pod is accounted to.
 #[derive(Clone, Copy)]
-pub(super) enum Payer {
+pub(super) enum Payer<'a> {
     /// Its application.
     App(AppUid),
     /// A Job of this application that may have waited. Only its own hours were shifted.
@@ -58,14 +59,24 @@ pub(super) enum Payer {
     /// All plain Jobs and unowned pods of its namespace that are alike, and have waited for so many
     /// milliseconds. Thousands of them then need few records.
     Pool(u64),
+    /// A plain Job that has come from another site, and has waited for so many milliseconds.
+    Moved(&'a MovedJob, u64),
 }
 
-impl Payer {
-    pub(super) fn of(pod: &PodTime, job: Option<RunningJob>, hour: Hour) -> Self {
+impl<'a> Payer<'a> {
+    pub(super) fn of(
+        pod: &PodTime,
+        job: Option<RunningJob>,
+        past: Option<&'a Past>,
+        hour: Hour,
+    ) -> Self {
         let step = hour.millis().unsigned_abs().div_ceil(4);
         match (pod.uid.filter(|_| !pod.app.is_job()), job) {
             (Some(uid), None) => Self::App(uid),
             (Some(uid), Some(job)) => Self::Job(uid, job),
+            (None, job) if let Some(Past::Elsewhere(moved)) = past => {
+                Self::Moved(moved, job.map_or(0, |job| job.waited))
+            }
             (None, job) => Self::Pool(job.map_or(0, |job| (job.waited + step / 2) / step * step)),
         }
     }
@@ -74,6 +85,7 @@ impl Payer {
         match self {
             Self::App(uid) => uid,
             Self::Job(_, job) => job.account,
+            Self::Moved(job, _) => job.account,
             Self::Pool(waited) => {
                 let devices = Vec::from_iter(pod.devices.iter().map(|(name, _)| &**name));
                 let namespace = &pod.app.namespace;
@@ -97,9 +109,9 @@ pub(super) struct Surroundings<'a> {
 
 impl Surroundings<'_> {
     /// The account of a pod. Its application may be gone by now.
-    pub(super) fn describe(&self, payer: Payer, pod: &PodTime) -> (AppKey, Resident) {
+    pub(super) fn describe(&self, payer: Payer<'_>, pod: &PodTime) -> (AppKey, Resident) {
         let app = match payer {
-            Payer::Pool(_) => app_of(&pod.app.namespace),
+            Payer::Pool(_) | Payer::Moved(..) => app_of(&pod.app.namespace),
             Payer::App(_) | Payer::Job(..) => pod.app.clone(),
         };
         let object = (self.federation).application(&app, |one| one.application().ok()?.cloned());
@@ -107,7 +119,7 @@ impl Surroundings<'_> {
         let (spec, definitions) = (spec_of(&object).0, self.federation.definitions());
         let (policy, needs, _) = resolve(&spec, &app.namespace, &definitions, self.defaults);
         let needs = match payer {
-            Payer::Pool(_) => Needs {
+            Payer::Pool(_) | Payer::Moved(..) => Needs {
                 resources: pod.requests,
                 others: pod
                     .devices
@@ -123,6 +135,7 @@ impl Surroundings<'_> {
             Payer::App(uid) => (self.history(uid, &app, &object), None),
             Payer::Job(uid, job) => (self.history(uid, &app, &object), Some(job.waited)),
             Payer::Pool(waited) => (Some(Resident::default()), Some(waited)),
+            Payer::Moved(job, waited) => (Some(self.arrival(job)), Some(waited)),
         };
         let is_deleted = object.is_null() || object.view().is_deleted();
         let resident = Resident {
@@ -137,7 +150,23 @@ impl Surroundings<'_> {
             of_jobs: waited.is_some(),
             ..history.unwrap_or_default()
         };
-        (app, resident)
+        match payer {
+            Payer::Moved(job, _) => (job.app.clone(), resident),
+            Payer::App(_) | Payer::Job(..) | Payer::Pool(_) => (app, resident),
+        }
+    }
+
+    /// How a plain Job came here. It notes no backends, so any with Jobs stands for its first site.
+    fn arrival(&self, job: &MovedJob) -> Resident {
+        let mut places = self.sites.iter();
+        let first = places.find(|place| {
+            place.target.site == job.first && place.kinds.contains(krake_workload::jobs::JOB)
+        });
+        Resident {
+            first: Some(first.map_or_else(|| job.first.clone(), |place| place.target.to_string())),
+            failover: job.failover,
+            ..Resident::default()
+        }
     }
 
     /// How an application came here. `None` if the catalog does not assign it to this site.

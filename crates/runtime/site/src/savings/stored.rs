@@ -3,6 +3,7 @@
 //! All records are in shards, because each write to the meta group makes every node read its sites
 //! again. No loop watches their prefix.
 
+use krake_model::plain::{APP, JOB_PREFIX};
 use krake_model::{AppKey, GroupId};
 use krake_node_catalog::catalog::{Catalog, parse};
 use krake_node_catalog::records::{self, Home, Key, SAVINGS_RUNS};
@@ -48,12 +49,19 @@ pub fn days(catalog: &Catalog) -> Vec<Day> {
 }
 
 /// The runs that `selects` accepts by the namespace and name of their application, and their place.
+/// The application of a plain Job is that of its namespace.
 pub fn runs(catalog: &Catalog, mut selects: impl FnMut(&str, &str, &str) -> bool) -> Vec<Run> {
     let groups = catalog.shard_groups().into_iter();
     let entries = groups.flat_map(|group| catalog.list(group, SAVINGS_RUNS));
     let runs = entries.filter_map(|(key, entry)| {
         let mut parts = key.strip_prefix(SAVINGS_RUNS)?.splitn(4, '/');
-        selects(parts.next()?, parts.next()?, parts.nth(1)?).then(|| parse(&key, &entry))?
+        let (namespace, name) = (parts.next()?, parts.next()?);
+        let name = if name.starts_with(JOB_PREFIX) {
+            APP
+        } else {
+            name
+        };
+        selects(namespace, name, parts.nth(1)?).then(|| parse(&key, &entry))?
     });
     runs.collect()
 }

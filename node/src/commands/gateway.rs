@@ -44,7 +44,7 @@ fn read(key: &str, file: &Path) -> anyhow::Result<String> {
 fn section(config: &Config) -> Result<krake_gateway::config::Config, ConfigError> {
     config.gateway.clone().ok_or_else(|| ConfigError::Invalid {
         key: "gateway",
-        problem: "is not in the configuration: add a section [gateway]; `krake-node config keys` lists its keys".to_owned(),
+        problem: "is not in the configuration: name the gateway's own file with --config, or add a section [gateway]; `krake-node config keys` lists its keys".to_owned(),
     })
 }
 

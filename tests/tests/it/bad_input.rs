@@ -274,10 +274,7 @@ impl Trial {
                 let body = Some(("application/yaml", GOOD.to_owned()));
                 let (status, message) = self.send(http::Method::POST, APPLICATIONS, token, body);
                 assert_eq!(status, 401, "{message}");
-                assert!(
-                    message.contains("not the federation's admin token"),
-                    "{message}"
-                );
+                assert!(message.contains("no token of the federation"), "{message}");
             });
         }
         let (status, message) = self.send(http::Method::GET, APPLICATIONS, "", None);

@@ -314,11 +314,8 @@ async fn authorize(request: Request, next: Next) -> Response<Body> {
     if token.is_some_and(|token| *token == format!("Bearer {TOKEN}")) {
         return next.run(request).await;
     }
-    let error = krake_kube_api::ApiError::new(
-        401,
-        "Unauthorized",
-        "the token is not the federation's admin token",
-    );
+    let error =
+        krake_kube_api::ApiError::new(401, "Unauthorized", "this is no token of the federation");
     krake_kube_api::service::respond(401, &error.to_status())
 }
 

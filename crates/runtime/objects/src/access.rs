@@ -281,7 +281,7 @@ impl Access {
             }
             _ if bearer.split('.').count() == 3 => blake3::hash(bearer.as_bytes()),
             _ => {
-                let text = "the token is not the federation's admin token, and not that of a user";
+                let text = "this is no token of the federation: copy it again, completely, or ask an administrator for one";
                 return Err(unauthorized(text));
             }
         };

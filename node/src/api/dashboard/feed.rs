@@ -10,6 +10,7 @@ use krake_answers::health::{self, View};
 use krake_consensus::Entry;
 use krake_gossip::Seen;
 use krake_model::jobs::JobKind;
+use krake_model::traffic::Protocol;
 use krake_model::{AppKey, GroupId, NodeId, Revision, Timestamp, Viewed as _};
 use krake_node_catalog::catalog::{Catalog, parse};
 use krake_node_catalog::clock::now;
@@ -79,7 +80,17 @@ fn gateways(federation: &Federation) -> BTreeMap<NodeId, BTreeMap<String, SeenGa
     let mut all = BTreeMap::<_, BTreeMap<_, _>>::new();
     for (at, gateway) in federation.gateways().into_values() {
         let certificates = gateway.announcement.certificates.values();
+        let loopback_port = |protocol| {
+            let mut addresses = gateway.announcement.public.get(&protocol)?.iter();
+            Some(
+                addresses
+                    .rfind(|address| address.ip().is_loopback())?
+                    .port(),
+            )
+        };
         let seen = SeenGateway {
+            local_http_port: loopback_port(Protocol::Http),
+            local_tls_port: loopback_port(Protocol::Tls),
             silent: gateway.is_silent,
             certificates: certificates.len(),
             failing_certificates: (certificates.filter(|one| !one.valid || one.problem.is_some()))
@@ -145,6 +156,9 @@ impl Feed {
             .map_or_else(|| View::at(now()), |one| View::of(one, now()));
         self.read_applications(&federation.catalog, &view);
         self.read_jobs(&federation.catalog);
+        if !view.is_like(&self.view) {
+            self.examinations.forget_checks();
+        }
         self.view = view;
         let name = &federation.genesis.name;
         (self.model).set_federation(name, &federation.site, status, savings::played_day(shared));

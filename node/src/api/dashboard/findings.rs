@@ -15,6 +15,9 @@ use crate::api::{ApiState, checks, consensus};
 const PEERS_INTERVAL: Duration = Duration::from_secs(3);
 /// How often the checks run. They connect to all members, backends and providers.
 const CHECKS_INTERVAL: Duration = Duration::from_secs(30);
+/// How soon the checks run after a site has gone or come, or after their number of findings has
+/// changed. A gateway reconnects within that time.
+const SETTLING_TIME: Duration = Duration::from_secs(5);
 /// Older findings are left from an earlier stream, and are not shown.
 const SHOWN_FOR: Duration = Duration::from_secs(90);
 
@@ -22,17 +25,38 @@ const SHOWN_FOR: Duration = Duration::from_secs(90);
 #[derive(Default)]
 struct Repeated {
     found: Option<(Instant, Vec<Finding>)>,
+    /// Whether that result may be about a change that is still under way.
+    is_unsettled: bool,
     running: Option<AbortOnDropHandle<(Instant, Vec<Finding>)>>,
 }
 
 impl Repeated {
+    /// Drops the result, and repeats the examination after [`SETTLING_TIME`].
+    fn forget(&mut self) {
+        if self.found.is_some() {
+            *self = Self {
+                found: Some((Instant::now(), Vec::new())),
+                is_unsettled: true,
+                running: None,
+            };
+        }
+    }
+
     fn newest<F>(&mut self, interval: Duration, examine: F) -> Vec<Finding>
     where
         F: Future<Output = Vec<Finding>> + Send + 'static,
     {
         if let Some(ended) = self.running.take_if(|running| running.is_finished()) {
-            self.found = ended.now_or_never().and_then(Result::ok);
+            let count =
+                |found: &Option<(_, Vec<_>)>| found.as_ref().map_or(0, |(_, all)| all.len());
+            let found = ended.now_or_never().and_then(Result::ok);
+            self.is_unsettled = count(&found) != count(&self.found);
+            self.found = found;
         }
+        let interval = match self.is_unsettled {
+            true => interval.min(SETTLING_TIME),
+            false => interval,
+        };
         self.found.take_if(|(at, _)| at.elapsed() >= SHOWN_FOR);
         let is_due = self
             .found
@@ -57,6 +81,11 @@ pub(super) struct Examinations {
 }
 
 impl Examinations {
+    /// Notes that a site has gone or come. The last checks would name its symptoms as faults.
+    pub(super) fn forget_checks(&mut self) {
+        self.checks.forget();
+    }
+
     pub(super) fn of_peers(&mut self, shared: &ApiState) -> Vec<Finding> {
         let federation = shared.parts.federation.clone();
         self.peers.newest(PEERS_INTERVAL, async move {
@@ -79,5 +108,28 @@ impl Examinations {
                 .and_then(|mut answer| serde_json::from_value(answer["findings"].take()).ok());
             found.unwrap_or_default()
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn checks_from_before_a_change_of_the_sites_are_dropped_and_repeated_soon() {
+        let stale = vec![Finding::new("a gateway does not answer", "open the port")];
+        let mut checks = Repeated {
+            found: Some((Instant::now(), stale)),
+            ..Repeated::default()
+        };
+        checks.forget();
+        assert_eq!(checks.newest(CHECKS_INTERVAL, std::future::pending()), []);
+        assert!(checks.running.is_none());
+        checks.found = Some((
+            Instant::now().checked_sub(SETTLING_TIME).unwrap(),
+            Vec::new(),
+        ));
+        checks.newest(CHECKS_INTERVAL, std::future::pending());
+        assert!(checks.running.is_some());
     }
 }

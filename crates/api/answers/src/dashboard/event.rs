@@ -186,6 +186,10 @@ pub struct SeenGateway {
     pub certificates: usize,
     /// How many of these it lacks, or cannot renew.
     pub failing_certificates: usize,
+    /// Its port for HTTP at a loopback address, as in a testnet.
+    pub local_http_port: Option<u16>,
+    /// The same for TLS.
+    pub local_tls_port: Option<u16>,
 }
 
 /// The row of an application.

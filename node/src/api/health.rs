@@ -85,7 +85,10 @@ pub(super) async fn register(registry: &mut Registry, views: &Views) {
             let assessed = health::of(&app, &view);
             let state = assessed.health.state.name();
             counts.get_or_create(&[("health", state)]).inc();
-            if let Some(severity) = assessed.findings.iter().map(|one| one.severity).min() {
+            let severities = assessed.findings.iter().map(|finding| finding.severity);
+            if let Some(severity) = severities.min()
+                && assessed.health.state.is_trouble()
+            {
                 let labels = [
                     ("namespace", key.namespace),
                     ("application", key.name),

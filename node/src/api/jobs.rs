@@ -1,7 +1,10 @@
 //! Plain Jobs: their part of `why`, and lists of Applications without those of Jobs.
 
 use axum::extract::Request;
-use krake_answers::decisions::JobWhy;
+use krake_answers::decisions::{JobWhy, failed_indexes_of, progress_of};
+use krake_answers::failures::{INDEX_LABEL, last_failure, pod_label};
+use krake_answers::health::{self, Health};
+use krake_kube_api::selector::LabelSelector;
 use krake_kube_api::service::asked::Asked;
 use krake_model::command::Action;
 use krake_model::jobs::ArrayProgress;
@@ -16,6 +19,7 @@ use krake_node_catalog::records;
 use krake_node_objects::plain::arrays::{self, Arrays};
 use krake_node_objects::plain::jobs;
 use krake_node_objects::warnings::why_barred;
+use krake_node_site::dependents::Selection;
 use krake_owner::world::World as _;
 use krake_placement::decide::SiteState;
 use krake_plain::batch::Placed;
@@ -26,6 +30,7 @@ use krake_plain::batch::width;
 use krake_plain::reflect::{NODE_LOST, is_invalid};
 use krake_spec::constraint;
 use krake_workload::jobs::JobSettings;
+use krake_workload::jobs::indexes::Indexes;
 use krake_workload::jobs::peers::narrowed;
 use krake_workload::jobs::{JobEnd, JobKind, JobView, Progress};
 use krake_workload::needs::needs_of;
@@ -270,6 +275,7 @@ fn explain_run(run: JobStatus, is_moving: bool) -> JobWhy {
         cause: None,
         has_no_output: false,
         array: None,
+        failed_indexes: None,
     }
 }
 
@@ -382,7 +388,7 @@ fn next_part(parts: &ApiParts, job: &Value) -> (Option<String>, Option<AppKey>) 
         );
     }
     let (catalog, namespace) = (&parts.federation.catalog, job.view().namespace());
-    let is_idle = job["status"]["ready"].as_u64().unwrap_or(0) == 0;
+    let is_idle = progress_of(job) != Progress::Running;
     let own = arrays::parts(catalog, namespace, job.view().name());
     let waiting = own.iter().find_map(|(key, _)| {
         let part = jobs::label_of(key);
@@ -435,23 +441,18 @@ pub(super) fn explain(parts: &ApiParts, app: &AppKey) -> Option<(JobWhy, Option<
     };
     let job: Value = catalog::parse(&key, &entry)?;
     let view = JobView::job(&job)?;
-    let (placed, own) = (Placed::of(&job), Job::of(&job, entry.created.number()));
+    let (placed, mut own) = (Placed::of(&job), Job::of(&job, entry.created.number()));
+    own.progress = progress_of(&job);
     let child = catalog.read(&records::app_key(app)).map(|(one, _)| one);
     let running = child.as_ref().unwrap_or(&application);
     let mut manifests = running.manifests().iter();
     let sent = manifests.find(|one| origin(one).is_some_and(|(uid, _)| uid == own.uid));
-    let silent = running
-        .app_view()
-        .active()
-        .find(|copy| copy.is_silent() && sent.is_some());
-    let state = state_of(own.progress, silent.is_some()).to_owned();
+    let mut copies = running.app_view().active();
+    let silent = copies.find(|copy| copy.is_silent() && sent.is_some());
     let site = jobs::site(&entry).map(str::to_owned);
     let is_suspended = job.view().holds("Suspended");
-    let held = hold_of(
-        running,
-        &name,
-        site.is_none() || is_suspended && !view.is_queued(),
-    );
+    let is_withheld = site.is_none() || is_suspended && !view.is_queued();
+    let held = hold_of(running, &name, is_withheld);
     let held = held.as_ref().filter(|_| own.progress == Progress::Waiting);
     let narrow = sent.and_then(|sent| narrowed_by_quota(view, sent, running));
     // The move waits for the Jobs that have begun.
@@ -469,6 +470,7 @@ pub(super) fn explain(parts: &ApiParts, app: &AppKey) -> Option<(JobWhy, Option<
             );
             (Some(why), Some(running.app_view().key()))
         }
+        _ if own.progress == Progress::Suspended => (None, None),
         _ if view.kind == JobKind::Job && job["spec"]["parallelism"] == 0 => {
             (Some(NO_PODS.to_owned()), None)
         }
@@ -477,12 +479,12 @@ pub(super) fn explain(parts: &ApiParts, app: &AppKey) -> Option<(JobWhy, Option<
             let waits = held_or_paused(held, running, &name);
             (waits.or_else(|| narrowed_at_site(&job)), Some(app.clone()))
         }
-        Some(Placed::Alone) if own.progress != Progress::Suspended => {
+        Some(Placed::Alone) => {
             let (waits, more) = turn(parts, app, (&job, &own));
             (Some(waits), more)
         }
         Some(Placed::Split) => next_part(parts, &job),
-        Some(Placed::Alone | Placed::Undecided) => (None, None),
+        Some(Placed::Undecided) => (None, None),
         Some(Placed::Stays(..)) if sent.is_none() => {
             (Some(left_out(parts, &application, &job)), None)
         }
@@ -506,18 +508,65 @@ pub(super) fn explain(parts: &ApiParts, app: &AppKey) -> Option<(JobWhy, Option<
         ),
         Some(Placed::Stays(..)) | None => (None, Some(app_of(namespace))),
     };
-    let placed = how_placed(parts, namespace, placed) + &whole.unwrap_or_default();
-    Some((
-        JobWhy {
-            state,
-            site,
-            placed,
-            waits,
-            plan: planned.filter(|plan| more.is_none() && !plan.hours.is_empty()),
-            cause: cause_of(view),
-            has_no_output: job["status"]["reason"] == NODE_LOST || is_invalid(&job),
-            array,
-        },
-        more,
-    ))
+    let why = JobWhy {
+        state: state_of(own.progress, silent.is_some()).to_owned(),
+        site,
+        placed: how_placed(parts, namespace, placed) + &whole.unwrap_or_default(),
+        waits,
+        plan: planned.filter(|plan| more.is_none() && !plan.hours.is_empty()),
+        cause: cause_of(view),
+        has_no_output: job["status"]["reason"] == NODE_LOST || is_invalid(&job),
+        array,
+        failed_indexes: failed_indexes_of(&job),
+    };
+    Some((why, more))
+}
+
+/// Asks the sites how the last failed pod of a Job, or of one of its indexes, has ended.
+async fn pod_failure(parts: &ApiParts, job: &AppKey, index: Option<u64>) -> Option<String> {
+    let (label, namespace) = (job.job()?, &*job.namespace);
+    let (kind, name) = JobKind::split(&label);
+    let mirror = parts.dependents.mirror("", "pods")?;
+    let Some(key) = pod_label(kind) else {
+        mirror.refresh(&Selection::named(namespace, name)).await;
+        return last_failure([&*mirror.find(namespace, name).await.ok()?]);
+    };
+    let of_index = index.map(|index| format!(",{INDEX_LABEL}={index}"));
+    let selector = format!("{key}={name}{}", of_index.unwrap_or_default());
+    let selector = LabelSelector::parse(&selector).ok()?;
+    let selection = Selection::labelled(Some(namespace), &selector);
+    mirror.refresh(&selection).await;
+    let pods = mirror.objects(Some(namespace)).await;
+    last_failure(
+        pods.iter()
+            .map(|pod| &**pod)
+            .filter(|pod| selector.matches(pod)),
+    )
+}
+
+/// Adds the end of its pod to the cause of a Job that has failed, or has failed indexes.
+pub(super) async fn with_pod_failure(parts: &ApiParts, job: &AppKey, mut why: JobWhy) -> JobWhy {
+    let failed = Indexes::read(why.failed_indexes.as_deref().unwrap_or_default());
+    let index = failed.iter().next();
+    if why.has_failed_pods()
+        && let Some(failure) = pod_failure(parts, job, index).await
+    {
+        let status = why.cause.map(|cause| cause + "; ");
+        why.cause = Some(status.unwrap_or_default() + &failure);
+    }
+    why
+}
+
+/// The health of an Application. If its cause is a failed Job, that includes the end of the pod.
+pub(super) async fn health_in_detail(parts: &ApiParts, application: &Value) -> Health {
+    let mut assessed = health::of(application, &parts.views.now());
+    let worst = assessed.findings.first();
+    if let Some(job) = worst.and_then(|finding| finding.failed_job.as_ref())
+        && assessed.health.state.is_trouble()
+        && let Some(failure) = pod_failure(parts, job, None).await
+    {
+        let cause = assessed.health.cause.unwrap_or_default();
+        assessed.health.cause = Some(format!("{cause}; {failure}"));
+    }
+    assessed.health
 }

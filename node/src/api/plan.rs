@@ -12,7 +12,6 @@ use axum::response::{IntoResponse as _, Response};
 use futures::future::{OptionFuture, join_all};
 use futures::{FutureExt as _, StreamExt as _, stream};
 use http::StatusCode;
-use krake_answers::health;
 use krake_answers::transfers::{activity, transfer_of};
 use krake_kube_api::error::escaped;
 use krake_kube_api::service::query::freshness;
@@ -582,10 +581,14 @@ pub(super) async fn why(
     let staleness = read.map_err(unread)?;
     let (job, key) = match super::jobs::explain(&shared.parts, &key) {
         Some((job, None)) => {
+            let job = super::jobs::with_pod_failure(&shared.parts, &key, job).await;
             let answer = Json(json!({"decision": null, "job": job}));
             return Ok(with_staleness(answer.into_response(), staleness));
         }
-        Some((job, Some(more))) => (Some(job), more),
+        Some((job, Some(more))) => {
+            let job = super::jobs::with_pod_failure(&shared.parts, &key, job).await;
+            (Some(job), more)
+        }
         None => (None, key),
     };
     let object = stored(catalog, &key);
@@ -619,7 +622,7 @@ pub(super) async fn why(
             })
         });
         let now = appraise(&shared.parts, &object).await;
-        answer["health"] = json!(health::of(&object, &shared.parts.views.now()).health);
+        answer["health"] = json!(super::jobs::health_in_detail(&shared.parts, &object).await);
         answer["slots"] = json!(Vec::from_iter(decisions));
         answer["jobs"] = json!(krake_workload::list(&object["status"], "jobs"));
         answer["defersJobs"] = super::jobs::defers_jobs(catalog, &key).into();

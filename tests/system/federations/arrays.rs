@@ -239,7 +239,10 @@ fn failed_indexes_count_for_the_whole_array() {
         [&shown["completedIndexes"], &shown["failedIndexes"]],
         ["0-2,4-8,10,11", "3,9"]
     );
-    explains(net, "array", "10 of 12 done, 2 failed");
+    explains(net, "array", "10 of 12 done, 2 failed failed 3, 9");
+    explains(net, "array", "ended with exit code 1");
+    let logs = succeeded(&ctl(net, "logs job/array --failed"));
+    assert_eq!(logs.lines().count(), 2, "{logs}");
     let events = "/api/v1/namespaces/default/events?fieldSelector=involvedObject.kind%3DJob,involvedObject.name%3Darray";
     assert!(succeeded(&node(net).raw(events)).contains("FailedIndexes"));
     node(net).delete(&["jobs", "array"]);

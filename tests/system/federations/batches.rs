@@ -284,3 +284,26 @@ fn a_job_that_stays_and_fits_no_site_holds_back_neither_other_jobs_nor_a_failove
     explains(&net, "huge", "paris");
     assert_eq!(runs.all().len(), 2);
 }
+
+#[test]
+fn a_failed_job_is_a_finding_beside_other_work_and_says_why_its_pod_died() {
+    let net = &Testnet::small(&["--sites", "1"]);
+    let mut tied = job("default", "tied", 100, LONG);
+    tied["metadata"]["annotations"]["krake.dev/with-namespace"] = "true".into();
+    let mut fails = job("default", "sum", 100, SHORT);
+    fails["spec"]["backoffLimit"] = 0.into();
+    fails["spec"]["template"]["metadata"]["annotations"]["testnet.krake.dev/fail"] =
+        "OOMKilled".into();
+    let mut pod = krake_tests::jobs::pod("default", "once", 100, SHORT);
+    pod["metadata"]["annotations"]["testnet.krake.dev/fail"] = "Error".into();
+    for object in [tied, fails] {
+        succeeded(&node(net).apply(&object));
+    }
+    for line in ["why job sum", "why objects", "doctor"] {
+        prints(net, line, "ended with exit code 1 (OOMKilled)");
+    }
+    prints(net, "doctor", "logs job/sum -n default --failed");
+    succeeded(&node(net).apply(&pod));
+    prints(net, "why pod once", "ended with exit code 1 (Error)");
+    prints(net, "doctor", "has this problem: Pod/once");
+}

@@ -5,7 +5,12 @@ use krake_model::application::CopyStatus;
 use krake_model::decision::{DecisionRecord, Outcome};
 use krake_model::jobs::ArrayProgress;
 use krake_model::jobs::JobStatus;
+use krake_workload::jobs::Progress;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// The most ranges of failed indexes that an answer names.
+const RANGES_MAX: usize = 50;
 
 /// The answer of `/v1/why`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -57,7 +62,7 @@ pub struct JobWhy {
     /// The plan of a resumable Job, unless an Application explains that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plan: Option<JobStatus>,
-    /// Why it has failed, if its status says that.
+    /// Why it has failed: what its status says, and how its last failed pod has ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
     /// Whether it has failed without pods, so that it has no output.
@@ -70,6 +75,39 @@ pub struct JobWhy {
     /// The progress of an Indexed Job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub array: Option<ArrayProgress>,
+    /// The first indexes that have failed permanently, as in `3,7-9`.
+    #[serde(
+        default,
+        rename = "failedIndexes",
+        skip_serializing_if = "Option::is_none"
+    )]
+    pub failed_indexes: Option<String>,
+}
+
+impl JobWhy {
+    /// Whether the Job or some of its indexes have failed, and have left pods.
+    pub fn has_failed_pods(&self) -> bool {
+        (self.state == "has failed" || self.failed_indexes.is_some()) && !self.has_no_output
+    }
+}
+
+/// The state of a plain Job for people. Short pods are rarely seen ready, so a Job also runs while
+/// it has active pods after its first success.
+pub fn progress_of(job: &Value) -> Progress {
+    let has = |field: &str| job["status"][field].as_u64() > Some(0);
+    match Progress::of_plain(job) {
+        Progress::Waiting if has("active") && has("succeeded") => Progress::Running,
+        progress => progress,
+    }
+}
+
+/// The first indexes of a Job that have failed permanently.
+pub fn failed_indexes_of(job: &Value) -> Option<String> {
+    let all = job["status"]["failedIndexes"].as_str()?;
+    let mut ranges = all.split(',').filter(|range| !range.is_empty());
+    let first = Vec::from_iter(ranges.by_ref().take(RANGES_MAX)).join(",");
+    let rest = ranges.next().map_or("", |_| ",…");
+    (!first.is_empty()).then(|| first + rest)
 }
 
 /// The answer of `/v1/plan`.
@@ -107,4 +145,38 @@ pub struct DecisionSummary {
     pub previous: Option<String>,
     /// Why it was decided.
     pub reason: String,
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn job(status: &Value) -> Value {
+        json!({"apiVersion": "batch/v1", "kind": "Job", "status": status})
+    }
+
+    #[test]
+    fn an_array_runs_while_its_indexes_advance() {
+        for (active, succeeded, expected) in [
+            (4, 29, Progress::Running),
+            (4, 0, Progress::Waiting),
+            (0, 29, Progress::Waiting),
+        ] {
+            let status = json!({"active": active, "ready": 0, "succeeded": succeeded});
+            assert_eq!(progress_of(&job(&status)), expected, "{status}");
+        }
+    }
+
+    #[test]
+    fn only_the_first_failed_indexes_are_named() {
+        let named = |all: &str| failed_indexes_of(&job(&json!({"failedIndexes": all})));
+        assert_eq!(
+            [named(""), named("3,7-9")],
+            [None, Some("3,7-9".to_owned())]
+        );
+        let even = Vec::from_iter((0..99).map(|half| (2 * half).to_string()));
+        assert!(named(&even.join(",")).unwrap().ends_with(",96,98,…"));
+    }
 }

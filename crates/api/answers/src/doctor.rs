@@ -6,7 +6,7 @@ mod links;
 mod metrics;
 
 use itertools::Itertools as _;
-use krake_model::{Timestamp, Viewed as _};
+use krake_model::{AppKey, Timestamp, Viewed as _};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -64,6 +64,13 @@ pub struct Finding {
     pub sites: Vec<String>,
     /// The first applications that it affects, as `NAMESPACE/NAME`.
     pub applications: Vec<String>,
+    /// The plain Job that it names, as `NAMESPACE/NAME`, or `NAMESPACE/KIND/NAME` for other kinds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub job: Option<String>,
+    /// The failed Job that it names, whose pods tell the cause. The key has the form of a plain
+    /// Job's, also for the Job of an Application.
+    #[serde(skip)]
+    pub failed_job: Option<AppKey>,
     /// Whether it affects all applications at its sites.
     #[serde(skip)]
     is_of_whole_site: bool,
@@ -109,6 +116,12 @@ impl Finding {
     pub fn of(mut self, application: &str) -> Self {
         self.applications.push(application.to_owned());
         self
+    }
+
+    /// Names the plain Job that it is about, and the other Jobs with its problem.
+    pub(crate) fn name_jobs(&mut self, namespace: &str, labels: Vec<String>) {
+        self.job = labels.first().map(|label| format!("{namespace}/{label}"));
+        self.jobs = labels;
     }
 
     /// Takes the beginning from a time in an object.

@@ -112,6 +112,7 @@ struct Rules<'a> {
     timeout: Duration,
     /// Set if it runs only Jobs.
     batch: Option<Progress>,
+    /// A problem with the state `Healthy` is a finding that says nothing about the application.
     found: Vec<(HealthState, Finding)>,
     expires: Option<Timestamp>,
 }
@@ -149,7 +150,7 @@ impl Rules<'_> {
                     .map(|key| title_of(&key.job().unwrap_or_default()));
                 let detail = detail.replace(&own, &shown);
                 let mut finding = Finding::new(format!("{job} {what}{detail}"), help);
-                finding.jobs.extend(self.key.job());
+                finding.name_jobs(namespace, Vec::from_iter(self.key.job()));
                 finding.batch = Some((namespace.clone(), what.to_owned()));
                 finding
             }
@@ -246,7 +247,7 @@ pub fn of(app: &Value, view: &View) -> Assessment {
     rules
         .found
         .sort_by_key(|(state, one)| (*state, one.severity));
-    let worst = rules.found.first();
+    let worst = (rules.found.first()).filter(|(state, _)| *state != HealthState::Healthy);
     let state = worst.map_or(HealthState::Healthy, |(state, _)| *state);
     let health = Health {
         state,
@@ -259,7 +260,7 @@ pub fn of(app: &Value, view: &View) -> Assessment {
     let troubles = rules
         .found
         .into_iter()
-        .filter(|(state, _)| state.is_trouble());
+        .filter(|(state, _)| *state != HealthState::Progressing);
     Assessment {
         health,
         findings: troubles.map(|(_, one)| one).collect(),

@@ -7,6 +7,7 @@ pub mod closing;
 pub mod dashboard;
 pub mod decisions;
 pub mod doctor;
+pub mod failures;
 pub mod health;
 pub mod revisions;
 pub mod stakes;

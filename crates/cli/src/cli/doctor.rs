@@ -2,11 +2,13 @@
 
 use std::fmt::Write as _;
 
+use futures::future::join_all;
 use krake_access::roles::SITE_OPERATOR;
 use krake_answers::doctor::{
     APPLICATIONS_MAX, Finding, Resident, diagnose, of_backends, of_drained, of_overload, of_peers,
     of_refusal, worst,
 };
+use krake_answers::failures::{last_failure, pods_query};
 use krake_answers::health::{self, View};
 use krake_answers::transfers::facts;
 use krake_model::Viewed as _;
@@ -43,7 +45,8 @@ pub async fn run(session: &Session, arguments: &TableOutput) -> Outcome {
     findings.extend(sites.iter().filter_map(|site| of_drained(site, &apps)));
     let view = View::of(&status, now());
     let of_apps = Vec::from_iter(apps.iter().flat_map(|app| health::of(app, &view).findings));
-    findings.extend(worst(of_apps.iter()));
+    let urgent = worst(of_apps.iter()).into_iter();
+    findings.extend(join_all(urgent.map(|finding| with_pod_failure(session, finding))).await);
     if of_apps.len() > APPLICATIONS_MAX {
         notes.push(format!("applications have {} problems, and only the worst are named: `krakectl get apps -A` shows the health of each", of_apps.len()));
     }
@@ -74,6 +77,18 @@ pub async fn run(session: &Session, arguments: &TableOutput) -> Outcome {
     } else {
         Err(Failure::silent(Exit::Failed))
     }
+}
+
+/// Adds to the finding about a failed Job how its pod has ended, if the user may list pods.
+async fn with_pod_failure(session: &Session, mut finding: Finding) -> Finding {
+    if let Some(job) = &finding.failed_job {
+        let pods = Resource::named("Pod", "pods", true).collection(Some(&job.namespace));
+        let path = format!("{pods}?{}", pods_query(&job.job().unwrap_or_default()));
+        let listed = session.client.list(&path, false).await.ok();
+        let failure = listed.and_then(|listed| last_failure(&listed.items));
+        finding.impact.splice(..0, failure);
+    }
+    finding
 }
 
 /// What the answering node finds out itself: clocks, addresses and its certificate.

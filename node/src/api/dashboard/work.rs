@@ -1,7 +1,7 @@
 //! `/v1/jobs`: the plain Jobs of a namespace, and the details of one.
 //!
 //! The reason of a Job that waits depends on all others. So the list has no reasons, and a page
-//! asks for those of the rows that it shows. Unlike `/v1/why`, these requests ask no site.
+//! asks for those of the rows that it shows. These requests ask a site only about failed pods.
 
 use std::sync::Arc;
 
@@ -91,11 +91,14 @@ pub(in crate::api) async fn show(
     RawQuery(query): RawQuery,
 ) -> Result<Json<JobDetails>, ProblemJson> {
     let app = app_of_job(&namespace, &label);
-    let found = with_shard(shared, (&namespace, query), move |shared| {
-        details(&shared.parts, &app)
+    let key = app.clone();
+    let found = with_shard(Arc::clone(&shared), (&namespace, query), move |shared| {
+        details(&shared.parts, &key)
     });
-    found.await?.map(Json).ok_or_else(|| {
+    let mut found = found.await?.ok_or_else(|| {
         let detail = format!("there is no {} in namespace {namespace}", title_of(&label));
         ProblemJson::new(StatusCode::NOT_FOUND, "krake::not-found", detail)
-    })
+    })?;
+    found.why = jobs::with_pod_failure(&shared.parts, &app, found.why).await;
+    Ok(Json(found))
 }

@@ -2,20 +2,21 @@
 
 use std::collections::BTreeMap;
 
+use itertools::Itertools as _;
 use krake_model::Viewed as _;
 use krake_model::jobs::{JobKind, JobStatus};
-use krake_model::keys::{PLACED, SITE};
+use krake_model::keys::{PLACED, SITE, SITES};
 use krake_model::plain::app_of_job;
 use krake_workload::jobs::parts::is_part;
 use krake_workload::jobs::{JobView, Progress};
 use serde::{Deserialize as _, Serialize};
 use serde_json::Value;
 
-use super::applications::shortened;
 use super::event::JobCounts;
 use super::field;
 use super::scope::Scope;
-use crate::decisions::JobWhy;
+use crate::decisions::{JobWhy, progress_of};
+use crate::failures::pods_query;
 use crate::health::{Health, HealthState};
 
 /// What is counted and listed of a stored Job.
@@ -37,6 +38,8 @@ pub struct JobRow {
     state: &'static str,
     /// Where it runs, or has run. Null for a split Job.
     site: Option<String>,
+    /// All sites at which it runs, or has run.
+    sites: Vec<String>,
     /// Whether it is an array whose parts are placed by themselves.
     split: bool,
     created_at: String,
@@ -49,7 +52,7 @@ pub struct JobRow {
 pub struct JobDetails {
     row: JobRow,
     /// What `krakectl why` says about it.
-    why: JobWhy,
+    pub why: JobWhy,
     /// What is wrong with the Application that runs it, or that waits ahead of it.
     trouble: Option<String>,
     /// Why its site was chosen, while it has an Application of its own.
@@ -62,8 +65,6 @@ pub struct JobDetails {
     pods: String,
     /// Whether each of those pods has an index.
     indexed: bool,
-    /// The first indexes that have failed permanently, as in `3,7-9`.
-    failed_indexes: Option<String>,
 }
 
 impl StoredJob {
@@ -72,7 +73,11 @@ impl StoredJob {
         let own = job.view();
         let view = JobView::job(job).filter(|_| !is_part(job))?;
         let split = own.annotation(PLACED) == Some("split");
-        let progress = Progress::of_plain(job);
+        let progress = progress_of(job);
+        let noted = [SITES, SITE]
+            .into_iter()
+            .filter_map(|key| own.annotation(key));
+        let sites = noted.flat_map(|sites| sites.split(',')).unique();
         Some(Self {
             namespace: own.namespace().to_owned(),
             kind: view.kind,
@@ -81,6 +86,7 @@ impl StoredJob {
                 name: view.label(),
                 state: progress.word(),
                 site: own.annotation(SITE).filter(|_| !split).map(str::to_owned),
+                sites: sites.map(str::to_owned).collect(),
                 split,
                 created_at: field(&job["metadata"]["creationTimestamp"]),
             },
@@ -101,18 +107,6 @@ impl StoredJob {
             Progress::Waiting | Progress::Suspended => &mut counts.waiting,
         }
     }
-}
-
-/// The query for the pods of a Job. The output of a RayJob is that of the Job that submits it.
-fn pods_of(label: &str) -> String {
-    let (kind, name) = JobKind::split(label);
-    let selector = match kind {
-        JobKind::Job | JobKind::CronJob | JobKind::RayJob => "labelSelector=job-name",
-        JobKind::Pod => "fieldSelector=metadata.name",
-        JobKind::JobSet => "labelSelector=jobset.sigs.k8s.io/jobset-name",
-        JobKind::PyTorchJob => "labelSelector=training.kubeflow.org/job-name",
-    };
-    format!("{selector}%3D{name}")
 }
 
 impl JobDetails {
@@ -138,11 +132,8 @@ impl JobDetails {
             choice: choice.map(str::to_owned),
             plan: plan.and_then(|plan| JobStatus::deserialize(plan).ok()),
             weights: field(&decision["weights"]),
-            pods: pods_of(&row.name),
+            pods: pods_query(&row.name),
             indexed: job["spec"]["completionMode"] == "Indexed",
-            failed_indexes: (job["status"]["failedIndexes"].as_str())
-                .filter(|indexes| !indexes.is_empty())
-                .map(shortened),
             row,
         })
     }
@@ -218,13 +209,14 @@ mod tests {
 
     fn array(metadata: &Value) -> Value {
         json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata,
-            "spec": {"completionMode": "Indexed"}, "status": {"failedIndexes": "3,7-9"}})
+            "spec": {"completionMode": "Indexed"}})
     }
 
     #[test]
     fn a_split_job_has_no_single_site_and_its_parts_are_no_jobs() {
-        let notes = json!({PLACED: "split", SITE: "oslo"});
+        let notes = json!({PLACED: "split", SITE: "oslo", SITES: "lund,oslo"});
         let whole = StoredJob::of(&array(&json!({"namespace": "lab", "annotations": notes})));
+        assert_eq!(whole.as_ref().unwrap().row.sites, ["lund", "oslo"]);
         let counted = json!(count(whole.iter()));
         assert_eq!(
             (&counted[0]["site"], &counted[0]["split"]),
@@ -262,7 +254,6 @@ mod tests {
         let (own, staying) = (details("job_train"), details("objects"));
         assert_eq!(own["choice"], "best");
         assert_eq!(own["pods"], "labelSelector=job-name%3Dtrain");
-        assert_eq!(own["failedIndexes"], "3,7-9");
         assert_eq!(staying["choice"], Value::Null);
         assert_eq!(staying["plan"]["site"], "train");
         assert_eq!(staying["weights"], json!({"price": 1.0}));

@@ -10,18 +10,21 @@ use krake_model::plain::app_of_job;
 use krake_model::{Timestamp, Viewed as _};
 use krake_workload::data::Claims;
 use krake_workload::jobs::Progress;
-use krake_workload::jobs::Trouble;
+use krake_workload::jobs::{JobView, Trouble, comes_to_rest};
 use krake_workload::pods::pods_of;
-use krake_workload::{data, digest, list, needs, outage, title};
+use krake_workload::{data, digest, list, needs, outage};
 use serde::Deserialize as _;
 
 use super::HealthState;
-use super::HealthState::{Degraded, Down};
+use super::HealthState::{Degraded, Down, Healthy};
 use super::Rules;
 use crate::doctor::{Severity, of_data, of_transfers};
+use crate::failures::logs_command;
 
 const HAS_NO_SITE: &str = "has no site";
 const VIOLATES: &str = "violates a constraint";
+/// Precedes the label of a failed Job among the other Jobs in a namespace's summary.
+const FAILED: &str = "failed:";
 
 pub(super) fn changed(condition: &Condition) -> Option<Timestamp> {
     Timestamp::deserialize(serde_json::Value::from(&*condition.last_transition_time)).ok()
@@ -47,6 +50,8 @@ impl Rules<'_> {
                 .severity = Severity::Minor;
             return;
         }
+        self.jobs_elsewhere();
+        self.barred_jobs();
         self.failed_jobs();
         let is_empty = self.app.app_view().is_composed()
             && self.manifests.is_empty()
@@ -225,8 +230,7 @@ impl Rules<'_> {
         }
     }
 
-    /// Judges the worst of the Jobs that are placed by themselves. One that has failed beside a
-    /// service has its own status, and says nothing about the service.
+    /// Judges the worst of the open Jobs that are placed by themselves.
     fn jobs_elsewhere(&mut self) {
         let Some((trouble, job, others)) = Trouble::of_summary(self.app) else {
             return;
@@ -235,85 +239,103 @@ impl Rules<'_> {
             self.key.namespace.clone(),
             app_of_job(&self.key.namespace, job),
         );
-        let mut help = format!("{} has the reason", app.command(Action::Why));
+        let help = format!("{} has the reason", app.command(Action::Why));
         let (state, what, repeats) = match trouble {
             Trouble::Lost => (
                 HealthState::Unknown,
                 "has a Job at a silent site",
-                Some("is in an unknown state"),
+                "is in an unknown state",
             ),
-            Trouble::Barred => (
-                Degraded,
-                "has a Job that no site can run",
-                Some(HAS_NO_SITE),
-            ),
-            Trouble::Violates => (
-                Degraded,
-                "has a Job that violates a constraint",
-                Some(VIOLATES),
-            ),
+            Trouble::Barred => (Degraded, "has a Job that no site can run", HAS_NO_SITE),
+            Trouble::Violates => (Degraded, "has a Job that violates a constraint", VIOLATES),
             Trouble::Stuck => (
                 Degraded,
                 "has a Job whose containers do not run",
-                Some("is not ready"),
+                "is not ready",
             ),
-            Trouble::Failed if self.manifests.is_empty() => {
-                help = format!(
-                    "{} shows its output; create the Job again, or delete it",
-                    app.command(Action::Logs)
-                );
-                (Degraded, "has a failed Job", None)
-            }
             Trouble::Failed => return,
         };
+        let others = others.into_iter().filter(|word| !word.starts_with(FAILED));
+        let labels = [job].into_iter().chain(others).map(str::to_owned);
         let finding = self.report(state, (what, &format!(": {}", title_of(job))), help, None);
-        finding.repeats = repeats.map(|what| (namespace, what.to_owned()));
-        finding
-            .jobs
-            .extend([job].into_iter().chain(others).map(str::to_owned));
+        finding.name_jobs(&namespace, labels.collect());
+        finding.repeats = Some((namespace, repeats.to_owned()));
         finding.is_symptom = trouble == Trouble::Lost;
     }
 
-    fn failed_jobs(&mut self) {
-        self.jobs_elsewhere();
+    fn barred_jobs(&mut self) {
         let barred = self.status.jobs.iter().filter(|job| job.barred);
-        if let Some(job) = barred.clone().next() {
-            let why = match self.app.app_view().is_composed() {
-                true => app_of_job(&self.key.namespace, &job.name).command(Action::Why),
-                false => self.key.command(Action::WhyInDetail),
-            };
-            let help = format!("{why} says where it would fit; or correct the Job");
-            self.report(
-                Degraded,
-                (
-                    "has a Job that cannot start",
-                    &format!(": {}", job.sentence()),
-                ),
-                help,
-                None,
-            )
-            .jobs
-            .extend(barred.map(|job| job.name.clone()));
+        let Some(job) = barred.clone().next() else {
+            return;
+        };
+        let (namespace, is_plain) = (
+            self.key.namespace.clone(),
+            self.app.app_view().is_composed(),
+        );
+        let why = match is_plain {
+            true => app_of_job(&namespace, &job.name).command(Action::Why),
+            false => self.key.command(Action::WhyInDetail),
+        };
+        let help = format!("{why} says where it would fit; or correct the Job");
+        let detail = format!(": {}", job.sentence());
+        let finding = self.report(
+            Degraded,
+            ("has a Job that cannot start", &detail),
+            help,
+            None,
+        );
+        finding.name_jobs(&namespace, barred.map(|job| job.name.clone()).collect());
+        finding.job.take_if(|_| !is_plain);
+    }
+
+    /// The labels of the failed Jobs: those that are placed by themselves, and those of the
+    /// manifests.
+    fn failed_labels(&self) -> Vec<String> {
+        let mut labels = Vec::new();
+        if let Some((trouble, job, others)) = Trouble::of_summary(self.app) {
+            let others = others.iter().filter_map(|word| word.strip_prefix(FAILED));
+            let first = (trouble == Trouble::Failed).then_some(job);
+            labels.extend(first.into_iter().chain(others).map(str::to_owned));
         }
         let failed = &self.status.failed_jobs;
-        if failed.is_empty() || self.app.app_view().is_composed() && self.batch.is_none() {
+        let own = self.manifests.iter();
+        let own = own.filter(|job| !failed.is_empty() && failed.contains(&digest(job)));
+        labels.extend(own.filter_map(|job| Some(JobView::of(job)?.label())));
+        labels
+    }
+
+    /// A failed Job is always a finding. A plain one says nothing about the services beside it.
+    fn failed_jobs(&mut self) {
+        // The namespace of a Job that is placed by itself reports it, also after its Application
+        // has gone.
+        if self.key.is_job() {
             return;
         }
-        if let Some(job) = self
-            .manifests
-            .iter()
-            .find(|one| failed.contains(&digest(one)))
-        {
-            let help = format!(
-                "{} shows its output; change the Job to run it again, or delete it",
-                self.key.command(Action::Logs)
-            );
-            self.report(
-                Degraded,
-                ("has a failed Job", &format!(": {}", title(job))),
-                help,
-                None,
-            );
+        let (labels, namespace) = (self.failed_labels(), self.key.namespace.clone());
+        let Some(first) = labels.first() else {
+            return;
+        };
+        let (job, is_plain) = (
+            app_of_job(&namespace, first),
+            self.app.app_view().is_composed(),
+        );
+        let (logs, remedy) = match is_plain {
+            true => (logs_command(&job), "create the Job again"),
+            false => (
+                self.key.command(Action::Logs),
+                "change the Job to run it again",
+            ),
+        };
+        let state = match is_plain && !self.manifests.iter().all(comes_to_rest) {
+            true => Healthy,
+            false => Degraded,
+        };
+        let help = format!("{logs} shows its output; {remedy}, or delete it");
+        let detail = format!(": {}", title_of(first));
+        let finding = self.report(state, ("has a failed Job", &detail), help, None);
+        finding.failed_job = Some(job);
+        if is_plain {
+            finding.name_jobs(&namespace, labels);
         }
     }
 

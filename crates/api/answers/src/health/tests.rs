@@ -325,3 +325,44 @@ fn a_silent_cluster_is_not_healthy_before_its_owner_gives_it_up() {
             .ends_with("the cluster of oslo is silent")
     );
 }
+
+/// The plain objects of a namespace, with the summary of its Jobs that are placed by themselves.
+fn namespace_with(workloads: &[Value], summary: &str) -> Value {
+    let mut objects = app(workloads, "Running", Some(2));
+    objects["metadata"] = json!({"namespace": "lab", "name": "objects",
+        "annotations": {krake_model::keys::SUMMARY: summary}});
+    objects["spec"]["source"] = json!({"namespace": {}, "manifests": workloads});
+    objects
+}
+
+#[test]
+fn a_failed_job_is_a_finding_whatever_runs_beside_it() {
+    let tied = workload("Job", "tied", "");
+    for (beside, summary, state) in [
+        (vec![], "Failed sum", Degraded),
+        (vec![tied], "Failed sum", Degraded),
+        (vec![web()], "Failed sum", Healthy),
+        (vec![web()], "Waiting huge barred failed:sum", Degraded),
+    ] {
+        let assessed = of(&namespace_with(&beside, summary), &view(1));
+        assert_eq!(assessed.health.state, state, "{summary} beside {beside:?}");
+        assert_eq!(assessed.health.cause.is_some(), state != Healthy);
+        let found = crate::doctor::worst(assessed.findings.iter());
+        assert!(found.iter().all(|finding| finding.impact.is_empty()));
+        let failed = found.iter().find(|finding| finding.failed_job.is_some());
+        let failed = failed.unwrap();
+        assert_eq!(failed.problem, "lab/objects has a failed Job: Job/sum");
+        assert_eq!(failed.job.as_deref(), Some("lab/sum"));
+    }
+}
+
+#[test]
+fn all_failed_jobs_of_a_namespace_are_one_finding() {
+    let tied = workload("Job", "tied", "");
+    let mut objects = namespace_with(&[web(), tied.clone()], "Failed sum  failed:Pod/once");
+    objects["status"]["failedJobs"] = json!([digest(&tied)]);
+    let found = crate::doctor::worst(of(&objects, &view(1)).findings.iter());
+    let impacts = Vec::from_iter(found.iter().map(|finding| finding.impact.concat()));
+    let others = "2 more Jobs of its namespace have this problem: Pod/once, tied";
+    assert_eq!(impacts, [others]);
+}

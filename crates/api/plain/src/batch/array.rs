@@ -341,7 +341,7 @@ pub fn progress(job: &Value, parts: &[Part<'_>], now: Timestamp) -> ArrayProgres
         running,
         sites: sites.into_iter().map(site).collect(),
         ends: millis
-            .filter(|_| running > 0)
+            .filter(|_| running > 0 && job["spec"]["suspend"] != true)
             .map(|millis| now.plus_millis(millis.cast_signed())),
     }
 }

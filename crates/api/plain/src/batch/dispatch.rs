@@ -29,6 +29,8 @@ pub const WAITING_OF_CLASS: usize = 16;
 const WAITING_MAX: usize = 128;
 /// From this number of Applications that no site can run, their classes get no more.
 const BARRED_MAX: usize = 32;
+/// The most failed Jobs that a summary names. Each costs a write of the namespace's Application.
+const FAILED_MAX: usize = 20;
 /// The fields of a container that have no effect on where it fits.
 const OF_TASK: [&str; 8] = [
     "args",
@@ -199,11 +201,13 @@ pub struct Plan<'a> {
     pub deleted: Vec<&'a str>,
 }
 
-/// The value of the annotation [`krake_model::keys::SUMMARY`] for these Jobs.
+/// The value of the annotation [`krake_model::keys::SUMMARY`] for these Jobs. With `names_failed`,
+/// failed Jobs follow the worst one, as `failed:LABEL`. The last release would misread these words.
 pub fn summary(
     jobs: &BTreeMap<&str, &Job>,
     children: &BTreeMap<&str, &Child>,
     barred: &Barred,
+    names_failed: bool,
 ) -> Option<String> {
     let whole = jobs.values().filter(|job| job.role != Role::Part);
     let progress = whole.map(|job| job.progress).min()?;
@@ -220,6 +224,11 @@ pub fn summary(
     let mut text = progress.word().to_owned();
     if let Some((worst, _, first)) = troubled.clone().min() {
         text += &worst.of_job(first);
+        let failed = troubled.clone().filter(|(trouble, _, name)| {
+            names_failed && *trouble == Trouble::Failed && *name != first
+        });
+        let mut failed = Vec::from_iter(failed);
+        failed.sort_unstable();
         // Not each Job that no site can run has an Application that says so.
         let others = troubled.filter(|(trouble, _, name)| {
             (*trouble, worst) == (Trouble::Barred, Trouble::Barred) && *name != first
@@ -231,6 +240,12 @@ pub fn summary(
                 .take(BARRED_MAX)
                 .flat_map(|name| [" ", name]),
         );
+        if worst == Trouble::Failed && !failed.is_empty() {
+            // The word of this trouble is empty.
+            text.push(' ');
+        }
+        let failed = failed.into_iter().take(FAILED_MAX);
+        text.extend(failed.flat_map(|(.., name)| [" failed:", name]));
     }
     Some(text)
 }

@@ -388,11 +388,11 @@ fn the_summary_names_a_job_that_no_site_can_run_before_one_that_has_failed() {
         );
         let mut known = Barred::default();
         known.note(&jobs, &children);
-        summary(&jobs, &children, &known).unwrap()
+        summary(&jobs, &children, &known, true).unwrap()
     };
     assert_eq!(
         [Progress::Running, Progress::Failed].map(of),
-        ["Running y barred", "Waiting y barred"]
+        ["Running y barred", "Waiting y barred failed:x"]
     );
     let [whole, first, second] = [1, 2, 3].map(|number| Job {
         role: if number == 1 {
@@ -416,9 +416,20 @@ fn the_summary_names_a_job_that_no_site_can_run_before_one_that_has_failed() {
     let mut known = Barred::default();
     known.note(&jobs, &children);
     assert_eq!(
-        summary(&jobs, &children, &known).unwrap(),
+        summary(&jobs, &children, &known, true).unwrap(),
         "Waiting y barred z"
     );
+}
+
+#[test]
+fn the_summary_names_further_failed_jobs_only_at_the_newest_level() {
+    let [first, second] = [1, 2].map(|number| Job {
+        progress: Progress::Failed,
+        ..open("a", 0, number)
+    });
+    let jobs = [("x", &first), ("y", &second)].into();
+    let of = |is_newest| summary(&jobs, &[].into(), &Barred::default(), is_newest).unwrap();
+    assert_eq!([false, true].map(of), ["Failed x", "Failed x  failed:y"]);
 }
 
 #[test]

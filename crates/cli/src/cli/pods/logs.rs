@@ -1,12 +1,13 @@
 //! `logs`: the logs of an application's pods, across moves and failovers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use clap::Args;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use jiff::Timestamp;
+use krake_answers::failures::{INDEX_LABEL, failed_container};
 use krake_model::Viewed as _;
 use krake_model::condition::Reason;
 use krake_workload::list;
@@ -16,7 +17,7 @@ use serde_json::Value;
 use super::{Choice, Pod};
 use crate::cli::args::duration;
 use crate::cli::exit::Exit;
-use crate::cli::report::Outcome;
+use crate::cli::report::{Outcome, Report};
 use crate::cli::session::Session;
 
 /// Time between two looks for new pods.
@@ -38,6 +39,10 @@ pub struct LogsArgs {
     /// Keep printing, also the logs of new pods when the application moves
     #[arg(short, long)]
     follow: bool,
+    /// Only failed pods, and by default the container that has failed. Leaves out the indexes of a
+    /// Job that have succeeded in another attempt
+    #[arg(long, conflicts_with = "follow")]
+    failed: bool,
     /// Only so many lines from the end of each log
     #[arg(long, value_name = "N")]
     tail: Option<u64>,
@@ -119,7 +124,9 @@ impl LogsArgs {
     }
 
     fn path(&self, pod: &Pod, last: Option<Timestamp>, is_new: bool) -> String {
-        let container = pod.container(self.container.as_deref());
+        let failed = failed_container(&pod.0).filter(|_| self.failed);
+        let failed = failed.and_then(|status| status["name"].as_str());
+        let container = pod.container(self.container.as_deref().or(failed));
         let (follow, previous) = (self.follow, self.previous);
         let mut path = format!(
             "{}?container={container}&timestamps=true&follow={follow}&previous={previous}",
@@ -185,14 +192,38 @@ impl LogsArgs {
     }
 }
 
+/// Keeps the failed pods, except those of indexes that have succeeded in another attempt.
+fn retain_failed(pods: &mut Vec<Pod>) {
+    let index = |pod: &Pod| {
+        let labels = ["job-name", INDEX_LABEL].map(|key| pod.0.view().label(key));
+        Some(format!("{}/{}", labels[0]?, labels[1]?))
+    };
+    let has_phase = |pod: &Pod, phase: &str| pod.text("/status/phase") == phase;
+    let succeeded = pods.iter().filter(|pod| has_phase(pod, "Succeeded"));
+    let succeeded: BTreeSet<String> = succeeded.filter_map(index).collect();
+    pods.retain(|pod| {
+        has_phase(pod, "Failed") && index(pod).is_none_or(|index| !succeeded.contains(&index))
+    });
+}
+
 /// Runs the command.
 ///
 /// # Errors
 /// When the application has no pods, a node refuses, or none answers.
 pub async fn run(session: &Session, arguments: &LogsArgs) -> Outcome {
-    let pods = arguments.choice.all(session).await?;
+    let mut pods = arguments.choice.all(session).await?;
     if pods.is_empty() {
         return Err(arguments.choice.none(session, "such pod").await);
+    }
+    if arguments.failed {
+        retain_failed(&mut pods);
+        if pods.is_empty() {
+            let problem = format!("{} has no failed pod", arguments.choice.app);
+            let report = Report::new(Exit::NotFound, "no-pod", problem);
+            return Err(report
+                .help("leave out --failed to read its other pods")
+                .into());
+        }
     }
     let is_named = pods.len() > 1;
     let prefix = |pod: &Pod| {
@@ -322,4 +353,28 @@ fn are_final(pods: &[Pod], positions: &BTreeMap<String, Option<Position>>) -> bo
             .and_then(Option::as_ref)
             .is_some_and(|position| position.is_final)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_failed_attempt_of_an_index_that_has_succeeded_is_left_out() {
+        let pods = [
+            ("retried", Some("0"), "Failed"),
+            ("done", Some("0"), "Succeeded"),
+            ("broken", Some("1"), "Failed"),
+            ("busy", Some("2"), "Running"),
+            ("plain", None, "Failed"),
+        ];
+        let mut pods = Vec::from(pods.map(|(name, index, phase)| {
+            let labels = json!({"job-name": "sweep", INDEX_LABEL: index});
+            Pod(json!({"metadata": {"name": name, "labels": labels}, "status": {"phase": phase}}))
+        }));
+        retain_failed(&mut pods);
+        assert!(pods.iter().map(Pod::name).eq(["broken", "plain"]));
+    }
 }

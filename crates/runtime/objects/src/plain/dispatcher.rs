@@ -307,7 +307,8 @@ impl Dispatcher {
         let refusal = shares::refusal(catalog, catalog.group_of(&app_of(namespace)), namespace);
         let jobs = jobs.collect();
         known.barred.note(&jobs, &children);
-        let summary = summary(&jobs, &children, &known.barred);
+        let is_newest = krake_node_catalog::level::is_newest(catalog);
+        let summary = summary(&jobs, &children, &known.barred, is_newest);
         let summarized = self.summarize(namespace, summary, &known.policy).await;
         let mut plan = plan(&jobs, &children, refusal.map_or(WAITING_OF_CLASS, |_| 1));
         let deletions = join_all(plan.deleted.iter().map(|name| self.delete(namespace, name)));

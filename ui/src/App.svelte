@@ -45,7 +45,7 @@
 <Header />
 <main class="stack" tabindex="-1">
   {#if !isLoggingIn && !session.secret}
-    <Login problem={loginError} />
+    <Login problem={loginError || session.ending} />
   {:else if !live.summary}
     <p class="empty" role="status">Connecting to the node… {live.problem}</p>
   {:else}
@@ -53,9 +53,13 @@
       <p class="note">
         <b role="alert">The connection to the node is interrupted.</b>
         These values are {duration(live.now - live.heardAt)} old. The page keeps trying.
+        {#if live.sites.length > 1}
+          Every other site has a dashboard too: run <code>krakectl dashboard</code> with its node as
+          <code>--server</code>.
+        {/if}
       </p>
     {/if}
-    {#if !isOverview}<Health subject={second ? `${first}/${second}` : first} />{/if}
+    {#if !isOverview}<Health subject={[first, second, third].filter(Boolean).join('/')} />{/if}
     {#key route.path}
       <div class={['stack', { frozen: live.problem }]}>
         {#if isOverview}<Overview />

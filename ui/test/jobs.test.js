@@ -2,7 +2,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { curveOf } from '../src/lib/curve.ts';
 import { fullness } from '../src/lib/fullness.ts';
-import { inOrder, reasonOf } from '../src/lib/jobs.ts';
+import { advances, inOrder, lastsFor, reasonOf, stateOf } from '../src/lib/jobs.ts';
 
 test('a site is as full as its scarcest resource', () => {
   const total = { cpuMillis: 4000, memoryBytes: 100, pods: 0 };
@@ -41,4 +41,18 @@ test('a curve joins the recorded hours of a window with the forecast', () => {
     known: 4,
   });
   assert.equal(curveOf('price', { value: 3 }, history, [15, 55]), undefined);
+});
+
+test('only an open Job is unknown while its site is silent', () => {
+  const states = ['Running', 'Failed'].map((state) => stateOf({ state, site: 'oslo' }, () => true));
+  assert.deepEqual(states, ['Unknown', 'Failed']);
+});
+
+test('a running array is asked for again sooner than a page of other Jobs', () => {
+  const row = { state: 'Running' };
+  assert.deepEqual(
+    [advances(row, { why: { array: {} } }), advances(row, { why: {} })],
+    [true, false],
+  );
+  assert.deepEqual([lastsFor(row, 300, 1), lastsFor(row, 300, 20)], [5000, 60_000]);
 });

@@ -2,7 +2,15 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { playedTicks, valueTicks } from '../src/charts/scale.ts';
 import { badnessOf } from '../src/lib/colors.ts';
-import { euros, grams, playedTime, word } from '../src/lib/format.ts';
+import {
+  duration,
+  euros,
+  grams,
+  moment,
+  playedTime,
+  withLocalPort,
+  word,
+} from '../src/lib/format.ts';
 import { gist, measure, plain } from '../src/lib/words.ts';
 
 test('values have the units of people, and a small one is not zero', () => {
@@ -42,4 +50,27 @@ test('a played day has its own hours, and values have round ticks', () => {
   const hours = playedTicks(...day, 4, day).map((time) => playedTime(time, day));
   assert.deepEqual(hours, ['00:00', '06:00', '12:00', '18:00', '24:00']);
   assert.deepEqual(valueTicks(0, 73), [0, 20, 40, 60, 80]);
+});
+
+test('a tiny cost is a number, so that it can have a sign and label an axis', () => {
+  assert.deepEqual([0.000042, -0.000042].map(euros), ['0.0042 ct', '−0.0042 ct']);
+});
+
+test('a long time keeps its next smaller unit', () => {
+  const minutes = [90, 156, 540, 60 * 52].map((length) => duration(length * 60_000));
+  assert.deepEqual(minutes, ['90 min', '2 h 36 min', '9 h', '2 d 4 h']);
+});
+
+test('a time in a message is local, as all other times are', () => {
+  const time = '2026-01-03T21:06:50Z';
+  assert.equal(plain(`until ${time}.`), `until ${moment(Date.parse(time))}.`);
+});
+
+test('only a name of this machine gets the port of its gateway', () => {
+  const gateway = { localHttpPort: 8080, localTlsPort: 8443 };
+  const all = ['a.localhost', 'https://a.localhost', 'a.localhost:19000', 'https://a.example'];
+  assert.deepEqual(
+    all.map((address) => withLocalPort(address, gateway)),
+    ['a.localhost:8080', 'https://a.localhost:8443', 'a.localhost:19000', 'https://a.example'],
+  );
 });

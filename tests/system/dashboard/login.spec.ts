@@ -51,6 +51,7 @@ test("a viewer cannot act, sees no other namespace, and can be revoked", async (
   }
   krakectl("user revoke vera");
   await expect(page.getByLabel("Token")).toBeVisible();
+  await expect(page.getByRole("alert")).toContainText("You were logged out");
   forgive(/status of 401/);
 });
 

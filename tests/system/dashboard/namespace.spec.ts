@@ -148,7 +148,7 @@ test("an array shows its progress by site, and its end", async ({ page }) => {
   const ends = new Date(Date.now() + 2.5 * HOUR).toISOString();
   const array = { total: 10_000, done: 6120, failed: 3, running: 240, sites, ends };
   const pods = page.waitForRequest(/job-completion-index%3D17$/);
-  await show(page, { split: true }, { why: { array }, indexed: true, failedIndexes: "17,40-41" });
+  await show(page, { split: true }, { why: { array, failedIndexes: "17,40-41" }, indexed: true });
   const card = page.getByRole("region", { name: "Indexes" });
   await expect(card).toContainText(
     /6,120 of 10,000 done, 240 running at 3 sites, 3 failed; ends about \d\d:\d\d, in 2 h/,
@@ -208,4 +208,48 @@ test("a split array is one Job, and has a log for each index", async ({ page }) 
   await expect(page.getByRole("log")).toContainText(/pod array-\S+-1-/);
   await photograph(page, "index");
   await remove();
+});
+
+test("a failed Job is a finding that leads to its cause, also on a phone", async ({ page, forgive }) => {
+  await logInAsOperator(page);
+  const name = "a".repeat(60);
+  const template = { metadata: { annotations: { "testnet.krake.dev/fail": "OOMKilled" } }, spec: pod("100m") };
+  const remove = await create(page, "broken", [
+    job(name, {}, "100m", { backoffLimit: 0, template }),
+    job("tied", { [RUN_FOR]: "1h", "krake.dev/with-namespace": "true" }),
+  ]);
+  await page.locator("[data-severity]").getByRole("link", { name: `broken/${name}` }).click();
+  const [failed, pods] = ["It has failed", "Pods and logs"].map((name) => page.getByRole("region", { name }));
+  await expect(failed).toContainText("container c ended with exit code 1 (OOMKilled)");
+  await expect(pods).toContainText(/exit code 1.*OOMKilled/s);
+
+  await page.setViewportSize({ width: 390, height: 900 });
+  await page.goto("/ui/jobs/broken");
+  const reason = rowOf(page, name).getByText("OOMKilled");
+  await reason.scrollIntoViewIfNeeded();
+  const box = (await reason.boundingBox())!;
+  expect(box.width).toBeGreaterThan(280);
+  expect(box.x + box.width).toBeLessThan(390);
+  await page.goto("/ui/jobs");
+  const heading = (await page.locator("th", { hasText: "Failed" }).boundingBox())!;
+  expect(heading.x + heading.width).toBeLessThan(390);
+
+  await page.goto("/ui/jobs/broken/tied");
+  const running = page.getByRole("main").getByText("Running", { exact: true });
+  await expect(running.first()).toBeVisible();
+  forgive(/status of 404/);
+  await remove();
+  await expect(page.getByRole("main")).toContainText("There is no Job/tied");
+  await expect(running).toHaveCount(0);
+  await expect(page.locator("[data-severity]", { hasText: name })).toHaveCount(0);
+});
+
+test("a Job that waits for a better hour names its planned site", async ({ page }) => {
+  await logInAsOperator(page);
+  const now = new Date().toISOString();
+  const plan = { name: "one", site: home.name, state: "Waiting", submitted: now, start: now, deadline: now };
+  const why = { state: "waits", waits: "for a better hour, until 2031-01-03T21:06:50Z" };
+  await show(page, { state: "Waiting" }, { why, plan });
+  await expect(page.getByRole("main")).toContainText(`planned at ${home.name}`);
+  await expect(page.getByRole("main")).toContainText(/until [34] Jan, \d\d:\d\d:50/);
 });

@@ -28,6 +28,9 @@ test("the stream resumes with what happened while it was broken", async ({ page 
   krakectl("delete app before --yes");
   krakectl("apply -f - --wait", application("default", "meanwhile"));
   await expect(row("before")).toBeVisible();
+  await page.getByRole("link", { name: "Overview" }).click();
+  await expect(page.getByRole("heading", { level: 1 })).toHaveText(`The node of ${home.name} does not answer`);
+  await page.getByRole("link", { name: "Applications" }).first().click();
   wire.isCut = false;
   await expect(row("meanwhile")).toBeVisible();
   await expect(row("before")).toHaveCount(0);

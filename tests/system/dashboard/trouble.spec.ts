@@ -53,6 +53,8 @@ test("a lost site is one finding, with the application that waits", async ({ pag
   await expect(worst(page).getByRole("link", { name: "default/books" })).toBeVisible();
   await expect(worst(page)).not.toContainText("delete");
   await expect(page.getByRole("contentinfo")).toBeInViewport({ ratio: 1 });
+  await worst(page).getByRole("link", { name: "default/books" }).click();
+  await expect(page.getByRole("region", { name: /Why here/ })).toContainText(`${last.name} does not answer`);
   await worst(page).getByRole("link", { name: last.name }).click();
   await expect(page.getByRole("main")).toContainText(/\d\s*g\/kWh/);
   // Reads may fail while the groups of the killed site elect their leaders.

@@ -3,15 +3,20 @@ import type { AppKey } from './types';
 
 const KEY = 'krake.session';
 let secret = $state(localStorage.getItem(KEY));
+/** Why the node has ended the last session. */
+let ending = $state('');
 
 export const session = {
+  get ending() {
+    return ending;
+  },
   get secret() {
     return secret;
   },
   set secret(value) {
     if (value) localStorage.setItem(KEY, value);
     else localStorage.removeItem(KEY);
-    secret = value;
+    [secret, ending] = [value, ''];
   },
 };
 
@@ -24,6 +29,9 @@ export interface Options {
   headers?: Record<string, string>;
   signal?: AbortSignal;
 }
+
+/** The node's answer that an object does not exist. */
+export class NotFound extends Error {}
 
 export async function send(path: string, options: Options = {}): Promise<Response> {
   const used = secret;
@@ -38,11 +46,14 @@ export async function send(path: string, options: Options = {}): Promise<Respons
     },
   }).catch(() => Promise.reject(new Error('The node does not answer.')));
   if (response.ok) return response;
-  // A refused login says nothing about the session that exists.
-  if (response.status === 401 && used === secret && path !== '/v1/session') session.secret = null;
   const problem = await response.json().catch(() => ({}));
   const text = problem.detail ?? problem.message ?? `The node answered ${response.status}.`;
-  throw new Error(text);
+  // A refused login says nothing about the session that exists.
+  if (response.status === 401 && used && used === secret && path !== '/v1/session') {
+    session.secret = null;
+    ending = `You were logged out: ${text}`;
+  }
+  throw response.status === 404 ? new NotFound(text) : new Error(text);
 }
 
 export const ask = async <T>(path: string, options?: Options): Promise<T> =>

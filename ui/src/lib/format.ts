@@ -1,4 +1,5 @@
 // Numbers, times and names as people read them.
+import type { SeenGateway } from './types';
 
 const formats = [0, 1, 2, 3].map(
   (digits) => new Intl.NumberFormat('en', { maximumFractionDigits: digits }),
@@ -41,7 +42,8 @@ export const grams: Amount = (value) => (value === 0 ? '0 g' : weight(value));
 export const kilowattHours = scaled(['Wh', 'kWh', 'MWh', 'GWh'], 1000);
 export const euros = amount((value) => {
   if (value === 0 || Math.abs(value) >= 1) return `${number(value)} €`;
-  return `${roughly(value * 100, Math.abs(value) < 0.01 ? 2 : 1)} ct`;
+  const cents = value * 100;
+  return `${Math.abs(cents) < 0.01 ? number(cents) : roughly(cents, Math.abs(cents) < 1 ? 2 : 1)} ct`;
 });
 
 export const count = (size: number, noun: string) =>
@@ -49,14 +51,14 @@ export const count = (size: number, noun: string) =>
 
 export const sentence = (text: string) => text.charAt(0).toUpperCase() + text.slice(1);
 
-/** A length of time, in its largest unit. */
+/** A length of time, in its largest unit. Hours and days have the next smaller one, too. */
 export function duration(millis: number): string {
   const seconds = Math.max(0, Math.floor(millis / 1000));
   if (seconds < 120) return `${seconds} s`;
   if (seconds < 7200) return `${Math.floor(seconds / 60)} min`;
-  return seconds < 172_800
-    ? `${Math.floor(seconds / 3600)} h`
-    : `${Math.floor(seconds / 86_400)} d`;
+  const [minutes, hours] = [Math.floor(seconds / 60), Math.floor(seconds / 3600)];
+  if (hours < 48) return `${hours} h${minutes % 60 ? ` ${minutes % 60} min` : ''}`;
+  return `${Math.floor(hours / 24)} d${hours % 24 ? ` ${hours % 24} h` : ''}`;
 }
 
 const dates = (options: Intl.DateTimeFormatOptions) => new Intl.DateTimeFormat('en-GB', options);
@@ -87,3 +89,9 @@ export const addresses = (all: string[]) => [
   ...all.filter((one) => one.startsWith('https://')),
   ...all.filter((one) => !one.startsWith('https://') && !all.includes(`https://${one}`)),
 ];
+
+/** An address with the port of a gateway on this machine, if it is a name below `localhost`. */
+export function withLocalPort(address: string, gateway?: SeenGateway): string {
+  const port = address.startsWith('https://') ? gateway?.localTlsPort : gateway?.localHttpPort;
+  return port && address.endsWith('.localhost') ? `${address}:${port}` : address;
+}

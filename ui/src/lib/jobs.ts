@@ -3,7 +3,7 @@ import { count, number, sentence } from './format.ts';
 import type { ArrayProgress, JobDetails, JobRow } from './types';
 
 /** The states of a Job, in the order of a list. */
-export const STATES = ['Running', 'Waiting', 'Failed', 'Suspended', 'Succeeded'];
+export const STATES = ['Unknown', 'Running', 'Waiting', 'Failed', 'Suspended', 'Succeeded'];
 
 const names = new Intl.Collator('en', { numeric: true });
 
@@ -49,4 +49,20 @@ export function reasonOf({ row, why, trouble, choice }: JobDetails): string {
   if (waits || trouble) return [waits, trouble].filter(Boolean).join('. ');
   if (row.state === 'Suspended') return 'Waits until a user resumes it';
   return why.array ? '' : (choice ?? `Placed ${why.placed}`);
+}
+
+/** The state of a Job. That of an open one is unknown while its site does not answer. */
+export const stateOf = ({ state, site }: JobRow, isSilent: (site: string) => boolean) =>
+  (state === 'Running' || state === 'Waiting') && site && isSilent(site) ? 'Unknown' : state;
+
+/** Whether the numbers of a Job advance while its row stays the same. */
+export const advances = (row: JobRow, details?: JobDetails) =>
+  row.state === 'Running' && !!details?.why.array;
+
+/**
+ * For how many milliseconds the details of a row are kept, if the node took `took` for them. The
+ * rows that advance and the others each keep the node busy for a tenth of the time at most.
+ */
+export function lastsFor(row: JobRow, took: number, rowsLikeIt: number): number {
+  return Math.max(hasEnded(row) ? 60_000 : 5000, took * 10 * rowsLikeIt);
 }

@@ -12,17 +12,24 @@ export interface AppObject {
 export interface Pod {
   metadata: {
     name: string;
+    creationTimestamp: string;
     labels?: Record<string, string>;
     ownerReferences?: { kind: string; name: string }[];
   };
-  spec: { containers: { name: string }[] };
-  status: { phase: string; containerStatuses?: ContainerStatus[] };
+  spec: { containers: { name: string }[]; initContainers?: { name: string }[] };
+  status: {
+    phase: string;
+    reason?: string;
+    containerStatuses?: ContainerStatus[];
+    initContainerStatuses?: ContainerStatus[];
+  };
 }
 
 interface ContainerStatus {
+  name: string;
   ready: boolean;
   restartCount: number;
-  state?: { waiting?: { reason?: string } };
+  state?: { waiting?: { reason?: string }; terminated?: { reason?: string; exitCode: number } };
 }
 
 export interface AppEvent {

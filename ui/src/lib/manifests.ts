@@ -50,11 +50,54 @@ export function workloadOf({ metadata }: Pod): string {
   return machine ? `VirtualMachine/${machine}` : 'Pods';
 }
 
+/** The container that has failed or cannot start. Sidecars end after it, so they come last. */
+export function troubleOf({ status }: Pod) {
+  const { containerStatuses = [], initContainerStatuses = [] } = status;
+  if (status.phase === 'Succeeded') return undefined;
+  const troubles = [...containerStatuses, ...initContainerStatuses.toReversed()].flatMap(
+    (container) => {
+      const { waiting, terminated } = container.state ?? {};
+      const reason = terminated?.exitCode ? (terminated.reason ?? 'Error') : waiting?.reason;
+      if (!reason || reason === 'PodInitializing') return [];
+      const word = initContainerStatuses.includes(container) ? `Init:${reason}` : reason;
+      return [{ container: container.name, word, exitCode: terminated?.exitCode }];
+    },
+  );
+  return troubles.at(0);
+}
+
 /** The word that kubectl has in the column STATUS. */
-export const statusOf = ({ status }: Pod) =>
-  status.containerStatuses?.find((one) => one.state?.waiting?.reason)?.state?.waiting?.reason ??
-  status.phase;
+export const statusOf = (pod: Pod) => pod.status.reason ?? troubleOf(pod)?.word ?? pod.status.phase;
+
+/** Whether a container of the pod has started, so that there is a log. */
+export const hasLog = ({ status }: Pod) =>
+  status.phase !== 'Pending' ||
+  !!status.initContainerStatuses?.some(
+    ({ state, restartCount }) => restartCount || !state?.waiting,
+  );
+
+/** The containers of a pod, and the one whose log says most. */
+export function containersOf(pod: Pod) {
+  const { containers, initContainers = [] } = pod.spec;
+  const initializing = pod.status.initContainerStatuses?.findLast(
+    ({ state }) => pod.status.phase === 'Pending' && !state?.waiting,
+  );
+  return {
+    all: [...initContainers, ...containers].map(({ name }) => name),
+    usual: troubleOf(pod)?.container ?? initializing?.name ?? containers[0].name,
+  };
+}
 
 export const isWell = ({ status }: Pod) =>
   status.phase === 'Succeeded' ||
   (status.phase === 'Running' && !!status.containerStatuses?.every((one) => one.ready));
+
+/** By workload. A Job's last attempt comes first, and otherwise a pod that needs attention. */
+export function podsInOrder(pods: Pod[]): Pod[] {
+  const rank = (pod: Pod) => +(isWell(pod) && !workloadOf(pod).startsWith('Job/'));
+  const created = (pod: Pod) => Date.parse(pod.metadata.creationTimestamp);
+  return pods.toSorted(
+    (a, b) =>
+      workloadOf(a).localeCompare(workloadOf(b)) || rank(a) - rank(b) || created(b) - created(a),
+  );
+}

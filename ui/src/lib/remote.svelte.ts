@@ -1,12 +1,12 @@
 // Data that a page asks for by itself, because the event stream does not carry it.
 import { untrack } from 'svelte';
-import { ask, messageOf } from './api.svelte';
+import { NotFound, ask, messageOf } from './api.svelte';
 
 const TIMEOUT_MILLIS = 30_000;
 const RETRY_MILLIS = 5000;
 
 export interface Remote<T> {
-  /** The last answer. It stays while a newer one is loading or has failed. */
+  /** The last answer. It stays while a newer one loads or has failed, unless its object is gone. */
   value?: T;
   error: string;
   /** Whether `value` answers an earlier request. */
@@ -38,7 +38,9 @@ export function remote<T>(request: () => Request, everySeconds = 10, delayMillis
         const answer = await ask<T>(path, { body, signal });
         if (!stop.signal.aborted) [value, error, answered] = [answer, '', text];
       } catch (failure) {
-        if (!stop.signal.aborted) error = messageOf(failure);
+        if (stop.signal.aborted) return;
+        error = messageOf(failure);
+        if (failure instanceof NotFound) value = undefined;
       }
       // An open page keeps a node busy for a tenth of the time at most.
       const pause = error ? RETRY_MILLIS : Math.max(everySeconds * 1000, (Date.now() - start) * 10);

@@ -12,6 +12,8 @@ const CUT_OFF = ['Suspect', 'Lost', 'Restarting', 'Unknown'];
 /** Whether the values of a site are only the last ones that arrived. */
 export const isCutOff = (site?: Site) => !!site && CUT_OFF.includes(site.state);
 
+export const isSilent = (site: string) => isCutOff(live.siteByName.get(site));
+
 export function stateOf(site: Site): string {
   if (site.state !== 'Alive') return site.state;
   if (site.backends.some((backend) => !backend.healthy)) return 'Degraded';

@@ -407,6 +407,8 @@ export interface Finding {
   help: string;
   /** What it means for applications, if the problem does not say that. */
   impact: string[];
+  /** The plain Job that it names, as `NAMESPACE/NAME`, or `NAMESPACE/KIND/NAME` for other kinds. */
+  job?: string;
   /** What is wrong. */
   problem: string;
   /** How urgent it is. */
@@ -496,8 +498,6 @@ export interface JobCounts {
 export interface JobDetails {
   /** Why its site was chosen, while it has an Application of its own. */
   choice: string | null;
-  /** The first indexes that have failed permanently, as in `3,7-9`. */
-  failedIndexes: string | null;
   /** Whether each of those pods has an index. */
   indexed: boolean;
   /** Its hours, if it may wait. */
@@ -520,6 +520,8 @@ export interface JobRow {
   name: string;
   /** Where it runs, or has run. Null for a split Job. */
   site: string | null;
+  /** All sites at which it runs, or has run. */
+  sites: string[];
   /** Whether it is an array whose parts are placed by themselves. */
   split: boolean;
   /** `Waiting`, `Running`, `Suspended`, `Succeeded` or `Failed`. */
@@ -569,8 +571,10 @@ export interface JobStatus {
 export interface JobWhy {
   /** The progress of an Indexed Job. */
   array?: ArrayProgress;
-  /** Why it has failed, if its status says that. */
+  /** Why it has failed: what its status says, and how its last failed pod has ended. */
   cause?: string;
+  /** The first indexes that have failed permanently, as in `3,7-9`. */
+  failedIndexes?: string;
   /** Whether it has failed without pods, so that it has no output. */
   hasNoOutput?: boolean;
   /** Whether it is placed by itself or with its namespace, and why. */
@@ -628,7 +632,7 @@ export interface Move {
   failover: boolean;
   /** The place before. */
   from: string;
-  /** Its name. */
+  /** Its name, or a plain Job with its kind, as in `Job/train`. */
   name: string;
   /** The application's namespace. */
   namespace: string;
@@ -838,6 +842,10 @@ export interface SeenGateway {
   certificates: number;
   /** How many of these it lacks, or cannot renew. */
   failingCertificates: number;
+  /** Its port for HTTP at a loopback address, as in a testnet. */
+  localHttpPort: number | null;
+  /** The same for TLS. */
+  localTlsPort: number | null;
   /** Whether it has stopped asking its node for routes. */
   silent: boolean;
 }

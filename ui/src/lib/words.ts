@@ -1,5 +1,5 @@
 // Metrics and the node's messages in the words and units of people.
-import { number, roughly } from './format.ts';
+import { moment, number, roughly } from './format.ts';
 import type { Metric } from './types';
 
 const NAMES: Record<string, string> = {
@@ -24,9 +24,10 @@ export function measure(value: number | null | undefined, metric?: Metric): stri
   return `${unit ? roughly(value, 2) : number(value)} ${unit.replace('EUR', '€')}`.trim();
 }
 
-/** A message with people's names of metrics, and with prices in cents. */
+/** A message with people's names of metrics, prices in cents, and local times. */
 export const plain = (text: string) =>
   text
+    .replace(/\d{4}(-\d\d){2}T\d\d(:\d\d){2}(\.\d+)?Z/g, (time) => moment(Date.parse(time)))
     .replace(/(?<![\w/.-])(erf|pue|energy_cost)(?![\w/-])/g, metricName)
     .replace(/-?[\d.]+(?=( instead of -?[\d.]+)? EUR\/kWh)/g, (euros) => number(+euros * 100))
     .replace(/(\d) EUR\/kWh/g, '$1 ct/kWh');

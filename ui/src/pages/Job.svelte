@@ -23,9 +23,9 @@
 <Title text="{namespace}/{name}">
   {#snippet below()}
     {#if answer.value}
-      {const { row } = $derived(answer.value)}
+      {const { row, plan } = $derived(answer.value)}
       <JobState {row} />
-      <JobSite site={row.site} split={row.split} />
+      <JobSite site={row.site} split={row.split} planned={plan?.site} />
       <span>created {ago(row.createdAt)}</span>
     {/if}
   {/snippet}
@@ -33,7 +33,7 @@
 </Title>
 <Loaded from={answer}>
   {#snippet children(job)}
-    {const { row, why, trouble, choice, plan, weights, failedIndexes } = $derived(job)}
+    {const { row, why, trouble, choice, plan, weights } = $derived(job)}
     {const facts = $derived({
       waits: why.waits,
       cause: why.cause,
@@ -52,7 +52,7 @@
       </dl>
       <Command text={whyCommand(namespace, name)} />
     </Card>
-    {#if why.array}<Indexes array={why.array} failed={failedIndexes} />{/if}
+    {#if why.array}<Indexes array={why.array} failed={why.failedIndexes} />{/if}
     {#if plan && plan.deadline !== plan.submitted}<Hours {plan} {weights} />{/if}
     <Output {namespace} {job} />
   {/snippet}

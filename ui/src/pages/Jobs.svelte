@@ -1,10 +1,11 @@
 <!-- @component The Jobs of one namespace. -->
 <script lang="ts">
   import { count, number } from '../lib/format';
-  import { STATES, inOrder, jobsPath } from '../lib/jobs';
+  import { STATES, inOrder, jobsPath, stateOf } from '../lib/jobs';
   import { live } from '../lib/live.svelte';
   import { remote } from '../lib/remote.svelte';
   import { links, route } from '../lib/route.svelte';
+  import { isSilent } from '../lib/sites';
   import type { JobRow } from '../lib/types';
   import Choice from '../parts/Choice.svelte';
   import Loaded from '../parts/Loaded.svelte';
@@ -17,7 +18,7 @@
   const all = $derived(inOrder(answer.value ?? []));
   const census = $derived(
     STATES.flatMap((state) => {
-      const size = all.filter((row) => row.state === state).length;
+      const size = all.filter((row) => stateOf(row, isSilent) === state).length;
       return size ? `${number(size)} ${state.toLowerCase()}` : [];
     }),
   );
@@ -26,8 +27,8 @@
     const word = text.trim().toLowerCase();
     return all.filter(
       (row) =>
-        (!site || row.site === site) &&
-        (!state || row.state === state) &&
+        (!site || row.sites.includes(site)) &&
+        (!state || stateOf(row, isSilent) === state) &&
         row.name.toLowerCase().includes(word),
     );
   });

@@ -26,7 +26,9 @@
       Continue with {issuer}
     </button>
   {/each}
-  <label>Token <input type="password" autocomplete="off" required bind:value={token} /></label>
+  <label>
+    Token <input type="password" autocomplete="off" required pattern=".*\S.*" bind:value={token} />
+  </label>
   <button class="primary">Log in</button>
   <p class="small muted">If krakectl is logged in, this command opens the dashboard for you:</p>
   <Command text="krakectl dashboard" />

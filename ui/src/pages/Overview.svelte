@@ -17,12 +17,14 @@
   const facts = $derived(census(up, live.sites.length, live.apps));
   const [problem, rest] = $derived(headed(worst?.problem ?? `${calm(live.apps)}: ${facts}`));
   const headline = $derived(plain(problem).replaceAll('`', ''));
+  const offline = $derived(`The node of ${live.summary?.federation.servedBy} does not answer`);
   let above = $state(0);
 </script>
 
 <div class="stack" bind:clientHeight={above}>
-  <Title text={live.problem ? `Last known: ${headline}` : headline} tab="Overview">
-    {#if worst}<p class="muted">{facts}</p>{/if}
+  <Title text={live.problem ? offline : headline} tab="Overview">
+    {#if live.problem}<p class="muted">Last known: {headline}</p>
+    {:else if worst}<p class="muted">{facts}</p>{/if}
   </Title>
   {#if worst}
     <section class="stack tight" aria-label="Needs attention">

@@ -10,11 +10,17 @@
   /** `text` replaces the problem, where a headline has said a part of it. */
   let { finding, text }: { finding: Finding; text?: string } = $props();
   const LINKS_MAX = 6;
-  const { severity, since, impact, help, sites, applications } = $derived(finding);
+  const { severity, since, impact, help, sites, applications, job } = $derived(finding);
   const problem = $derived(text ?? finding.problem);
+  function linkOfJob(name: string) {
+    const [namespace, ...label] = name.split('/');
+    return { name, href: links.job(namespace, label.join('/')) };
+  }
   const affected = $derived([
+    ...(job ? [linkOfJob(job)] : []),
     ...sites.map((name) => ({ name, href: links.site(name) })),
-    ...applications.map((key) => {
+    // The page of a namespace's application does not have its Jobs.
+    ...(job ? [] : applications).map((key) => {
       const [namespace, name] = key.split('/');
       return { name: key, href: links.app({ namespace, name }) };
     }),
@@ -37,3 +43,9 @@
   {#if impact.length}<p class="small"><Prose text={`${impact.join('; ')}.`} /></p>{/if}
   <p class="small"><b>What to do:</b> <Prose text={help} /></p>
 </div>
+
+<style>
+  a {
+    overflow-wrap: anywhere;
+  }
+</style>

@@ -5,10 +5,12 @@
   import { links } from '../lib/route.svelte';
   import FindingNote from './FindingNote.svelte';
 
-  /** The name of a site, or the key of an application. */
+  /** The name of a site, or the key of an application or a Job. */
   let { subject }: { subject: string } = $props();
   const own = $derived(
-    live.troubles.find((one) => [...one.sites, ...one.applications].includes(subject)),
+    live.troubles.find(({ sites, applications, job }) =>
+      [...sites, ...applications, job].includes(subject),
+    ),
   );
   const shown = $derived(
     live.troubles.filter((one, index) => one === own || (!index && one.severity !== 'minor')),

@@ -3,7 +3,16 @@
   import type { Snippet } from 'svelte';
   import { count } from '../lib/format';
   import type { Pod } from '../lib/kubernetes';
-  import { isWell, statusOf, workloadOf } from '../lib/manifests';
+  import { ago } from '../lib/live.svelte';
+  import {
+    containersOf,
+    hasLog,
+    isWell,
+    podsInOrder,
+    statusOf,
+    troubleOf,
+    workloadOf,
+  } from '../lib/manifests';
   import { remote } from '../lib/remote.svelte';
   import { route } from '../lib/route.svelte';
   import Choice from './Choice.svelte';
@@ -26,32 +35,30 @@
   let { namespace, query, version, open = false, children: none }: Props = $props();
   const base = $derived(`/api/v1/namespaces/${namespace}/pods`);
   const answer = remote<{ items: Pod[] }>(() => ({ path: `${base}?${query}`, version }), 5);
-  // In each workload, the pods that need attention come first.
-  const pods = $derived(
-    (answer.value?.items ?? []).toSorted(
-      (a, b) => workloadOf(a).localeCompare(workloadOf(b)) || +isWell(a) - +isWell(b),
-    ),
-  );
+  const pods = $derived(podsInOrder(answer.value?.items ?? []));
   const shown = $derived(
     pods.find((pod) => pod.metadata.name === route.get('pod')) ??
-      pods.find((pod) => open && pod.status.phase !== 'Pending'),
+      pods.find((pod) => open && hasLog(pod)),
   );
-  const containers = $derived(shown?.spec.containers.map(({ name }) => name) ?? []);
-  const container = $derived(
-    containers.find((name) => name === route.get('container')) ?? containers[0],
-  );
+  const { all: containers, usual } = $derived(shown ? containersOf(shown) : { all: [], usual: '' });
+  const container = $derived(containers.find((name) => name === route.get('container')) ?? usual);
 
   function summary(workload: string) {
     const own = pods.filter((pod) => workloadOf(pod) === workload);
     return `${own.filter(isWell).length} of ${count(own.length, 'pod')} healthy`;
   }
 
-  function detail({ metadata, spec, status }: Pod) {
+  function detail(pod: Pod) {
+    const { metadata, spec, status } = pod;
     const states = status.containerStatuses ?? [];
     const ready = `${states.filter((state) => state.ready).length}/${spec.containers.length} ready`;
     const restarts = states.reduce((sum, state) => sum + state.restartCount, 0);
     const site = metadata.labels?.['krake.dev/site'] ?? 'no site yet';
-    return `${site}, ${ready}, ${count(restarts, 'restart')}`;
+    const trouble = troubleOf(pod);
+    const end =
+      trouble?.exitCode && `${trouble.container} ended with exit code ${trouble.exitCode}`;
+    const created = metadata.creationTimestamp && `created ${ago(metadata.creationTimestamp)}`;
+    return [site, end || ready, count(restarts, 'restart'), created].filter(Boolean).join(', ');
   }
 </script>
 

@@ -19,7 +19,10 @@
       'Refused',
       'Offline',
       'Unhealthy',
-
+      'Error',
+      'OOMKilled',
+      'Evicted',
+      'DeadlineExceeded',
       'Critical',
       'CrashLoopBackOff',
       'ImagePullBackOff',
@@ -33,7 +36,9 @@
 
 <script lang="ts">
   let { state }: { state: string } = $props();
-  const tone = $derived(Object.entries(TONES).find(([, states]) => states.includes(state))?.[0]);
+  const tone = $derived(
+    Object.entries(TONES).find(([, states]) => states.includes(state.replace('Init:', '')))?.[0],
+  );
 </script>
 
 <span class={tone}>{WORDS[state] ?? state}</span>

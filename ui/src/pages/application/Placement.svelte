@@ -3,12 +3,12 @@
   import type { Snippet } from 'svelte';
   import ScoreBars from '../../charts/ScoreBars.svelte';
   import { argument, keyOf } from '../../lib/api.svelte';
-  import { addresses, moment } from '../../lib/format';
+  import { addresses, moment, withLocalPort } from '../../lib/format';
   import { isRefused } from '../../lib/health';
   import { ago, live } from '../../lib/live.svelte';
   import { remote } from '../../lib/remote.svelte';
   import { links, route } from '../../lib/route.svelte';
-  import { isCutOff, lastHeard } from '../../lib/sites';
+  import { isCutOff, isSilent, lastHeard } from '../../lib/sites';
   import type { App, Why } from '../../lib/types';
   import Card from '../../parts/Card.svelte';
   import Choice from '../../parts/Choice.svelte';
@@ -28,6 +28,13 @@
   const slotNames = $derived(
     Object.fromEntries(slots.map((one) => [one.slot, one.chosen?.site ?? 'without a site'])),
   );
+  /** A gateway that runs. Its constraints certainly allow one at its own site. */
+  const gateway = $derived.by(() => {
+    const own = app.sites.flatMap((name) => live.siteByName.get(name) ?? []);
+    const sites = [...own, ...live.sites].filter((site) => !isCutOff(site));
+    const all = sites.flatMap((site) => site.backends.flatMap((backend) => backend.gateway ?? []));
+    return all.find(({ silent, localHttpPort }) => !silent && localHttpPort);
+  });
 </script>
 
 <div class="sides">
@@ -40,8 +47,14 @@
       {#snippet children(why)}
         {const decision = $derived(slot ?? (isNow ? why.now : why.decision))}
         {#if decision}
-          {#if why.moves}<p><b>It moves</b> <Prose text={why.moves} /></p>{/if}
-          <ScoreBars {decision} />
+          {const site = $derived(decision.chosen?.site)}
+          {#if site && isSilent(site)}
+            {const reason = $derived(`${site} does not answer. These numbers assume that it runs.`)}
+            <ScoreBars decision={{ ...decision, reason }} />
+          {:else}
+            {#if why.moves}<p><b>It moves</b> <Prose text={why.moves} /></p>{/if}
+            <ScoreBars {decision} />
+          {/if}
           <p class="small muted">
             {isNow ? 'Computed' : 'Decided'} by {decision.decidedBy} on {moment(
               Date.parse(decision.decidedAt),
@@ -93,7 +106,8 @@
       </Loaded>
     </Card>
     <Card title="Address">
-      {#each addresses(app.addresses) as address (address)}
+      {#each addresses(app.addresses) as name (name)}
+        {const address = $derived(withLocalPort(name, gateway))}
         {#if address.startsWith('https://') && !address.includes('*')}
           <p><a href={address} target="_blank" rel="noreferrer">{address}</a></p>
         {:else}

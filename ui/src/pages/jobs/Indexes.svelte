@@ -8,7 +8,7 @@
   import Table from '../../parts/Table.svelte';
   import Progress from './Progress.svelte';
 
-  let { array, failed }: { array: ArrayProgress; failed: string | null } = $props();
+  let { array, failed }: { array: ArrayProgress; failed?: string } = $props();
   const most = $derived(Math.max(1, ...array.sites.map((site) => site.done + site.running)));
 </script>
 

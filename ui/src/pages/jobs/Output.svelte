@@ -6,7 +6,7 @@
   import PodList from '../../parts/PodList.svelte';
 
   let { namespace, job }: { namespace: string; job: JobDetails } = $props();
-  const index = $derived(parseInt(route.get('index') || job.failedIndexes || '') || 0);
+  const index = $derived(parseInt(route.get('index') || job.why.failedIndexes || '') || 0);
   const ofIndex = $derived(`,batch.kubernetes.io/job-completion-index%3D${index}`);
 </script>
 

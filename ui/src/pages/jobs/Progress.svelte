@@ -5,9 +5,12 @@
   import { live } from '../../lib/live.svelte';
   import type { ArrayProgress } from '../../lib/types';
 
-  let { array }: { array: ArrayProgress } = $props();
+  /** `age` is that of the numbers, in milliseconds. */
+  let { array, age = 0 }: { array: ArrayProgress; age?: number } = $props();
+  const OLD_MILLIS = 15_000;
   const width = (size: number) => `${(size / array.total) * 100}%`;
   const end = $derived.by(() => {
+    if (age > OLD_MILLIS) return `; as of ${duration(age)} ago`;
     if (!array.ends) return '';
     const time = Date.parse(array.ends);
     const left = time - live.now;

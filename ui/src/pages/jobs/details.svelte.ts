@@ -2,14 +2,17 @@
 // they are asked for one after the other, and the list does not wait for them.
 import { onMount } from 'svelte';
 import { ask, messageOf } from '../../lib/api.svelte';
-import { jobsPath } from '../../lib/jobs';
+import { advances, jobsPath, lastsFor } from '../../lib/jobs';
+import { live } from '../../lib/live.svelte';
 import type { JobDetails, JobRow } from '../../lib/types';
 
-const [IDLE_MILLIS, LASTS_MILLIS, TIMEOUT_MILLIS] = [100, 5000, 30_000];
+const [IDLE_MILLIS, TIMEOUT_MILLIS] = [100, 30_000];
 
 interface Answer {
   details?: JobDetails;
   error?: string;
+  /** When it arrived, by the node's clock. */
+  at: number;
   /** When to ask again. */
   due: number;
 }
@@ -25,15 +28,18 @@ export function detailsOf(namespace: () => string, rows: () => JobRow[]) {
   async function load(row: JobRow, stop: AbortSignal) {
     const start = Date.now();
     const signal = AbortSignal.any([stop, AbortSignal.timeout(TIMEOUT_MILLIS)]);
-    const answer = await ask<JobDetails>(jobsPath(namespace(), row.name), { signal }).then(
+    const answer: Partial<Answer> = await ask<JobDetails>(jobsPath(namespace(), row.name), {
+      signal,
+    }).then(
       (details) => ({ details }),
       (failure) => ({ error: messageOf(failure) }),
     );
     if (stop.aborted) return;
-    // An open page keeps a node busy for a tenth of the time at most.
-    const due = Date.now() + Math.max(LASTS_MILLIS, (Date.now() - start) * 10 * rows().length);
-    const shown = rows().map((one) => [keyOf(one), answers[keyOf(one)]]);
-    answers = { ...Object.fromEntries(shown), [keyOf(row)]: { ...answer, due } };
+    const advancing = rows().filter((other) => advances(other, answers[keyOf(other)]?.details));
+    const alike = advances(row, answer.details) ? advancing : rows();
+    const due = Date.now() + lastsFor(row, Date.now() - start, alike.length);
+    const shown = rows().map((other) => [keyOf(other), answers[keyOf(other)]]);
+    answers = { ...Object.fromEntries(shown), [keyOf(row)]: { ...answer, at: live.now, due } };
   }
 
   async function follow(stop: AbortSignal) {

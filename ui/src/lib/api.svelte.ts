@@ -3,15 +3,20 @@ import type { AppKey } from './types';
 
 const KEY = 'krake.session';
 let secret = $state(localStorage.getItem(KEY));
+/** Why the node has ended the last session. */
+let ending = $state('');
 
 export const session = {
+  get ending() {
+    return ending;
+  },
   get secret() {
     return secret;
   },
   set secret(value) {
     if (value) localStorage.setItem(KEY, value);
     else localStorage.removeItem(KEY);
-    secret = value;
+    [secret, ending] = [value, ''];
   },
 };
 
@@ -50,10 +55,13 @@ export async function send(path: string, options: Options = {}): Promise<Respons
     },
   }).catch(() => Promise.reject(new Error('The node does not answer.')));
   if (response.ok) return response;
-  // A refused login says nothing about the session that exists.
-  if (response.status === 401 && used === secret && path !== '/v1/session') session.secret = null;
   const problem = await response.json().catch(() => ({}));
   const text = problem.detail ?? problem.message ?? `The node answered ${response.status}.`;
+  // A refused login says nothing about the session that exists.
+  if (response.status === 401 && used && used === secret && path !== '/v1/session') {
+    session.secret = null;
+    ending = `You were logged out: ${text}`;
+  }
   throw new Refusal(text, response.status, problem.details?.causes);
 }
 

@@ -8,7 +8,7 @@ const RETRY_MILLIS = 5000;
 const FORBIDDEN_RETRY_MILLIS = 300_000;
 
 export interface Remote<T> {
-  /** The last answer. It stays while a newer one is loading or has failed. */
+  /** The last answer. It stays while a newer one loads or has failed, unless its object is gone. */
   value?: T;
   error: string;
   /** Whether `value` answers an earlier request. */
@@ -41,7 +41,9 @@ export function remote<T>(request: () => Request, everySeconds = 10, delayMillis
         const answer = await ask<T>(path, { body, signal });
         if (!stop.signal.aborted) [value, error, answered] = [answer, '', text];
       } catch (failure) {
-        if (!stop.signal.aborted) error = messageOf(failure);
+        if (stop.signal.aborted) return;
+        error = messageOf(failure);
+        if (failure instanceof Refusal && failure.status === 404) value = undefined;
         if (failure instanceof Refusal && failure.status === 403) retry = FORBIDDEN_RETRY_MILLIS;
       }
       // An open page keeps a node busy for a tenth of the time at most.

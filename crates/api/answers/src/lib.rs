@@ -8,6 +8,7 @@ pub mod dashboard;
 pub mod decisions;
 pub mod doctor;
 pub mod effects;
+pub mod failures;
 pub mod health;
 pub mod revisions;
 pub mod stakes;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use krake_model::{Resources, Viewed as _};
 use serde_json::Value;
 
-use crate::data::{Claims, follows};
+use crate::data::Claims;
 use crate::digest;
 use crate::jobs::peers::selects;
 use crate::jobs::{JobView, comes_to_rest};
@@ -215,14 +215,6 @@ pub fn needs_of(manifests: &[Value]) -> Result<Needs, Vec<(String, String)>> {
 pub fn has_data(app: &Value) -> bool {
     let manifests = app.manifests();
     !list(&app["status"], "claims").is_empty() || Claims::of(manifests).has_data()
-}
-
-/// Whether an application is meant to stay at its site while that is drained: its data does not
-/// move, or its user does not let it.
-pub fn stays_at_drained_site(app: &Value) -> bool {
-    let allowed = app.app_view().migrates().unwrap_or_default();
-    app.app_view().is_pinned()
-        || allowed.map_or_else(|| has_data(app) && !follows(app), |allowed| !allowed)
 }
 
 /// The `group/version/Kind` of a manifest.

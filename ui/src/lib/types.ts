@@ -405,7 +405,9 @@ export interface Finding {
   help: string;
   /** What it means for applications, if the problem does not say that. */
   impact: string[];
-  /** The plain Job that it names, as `NAMESPACE/NAME`, or `NAMESPACE/KIND/NAME` for other kinds. */
+  /**
+   * The plain Job that it names, as `NAMESPACE/NAME`, or `NAMESPACE/KIND/NAME` for other kinds.
+   */
   job?: string;
   /** What is wrong. */
   problem: string;

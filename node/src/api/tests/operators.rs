@@ -32,7 +32,8 @@ async fn a_limited_socket_has_the_rights_to_its_site_and_to_its_node() {
         let parts = route.split('/');
         let parts = parts.map(|part| if part.starts_with('{') { "oslo" } else { part });
         let path = parts.collect::<Vec<_>>().join("/");
-        let may = allowed.contains('s') || of_node.contains(&route);
+        // Unlike the site of the user `s`, that of the socket exists, and so has a report.
+        let may = allowed.contains('s') || of_node.contains(&route) || route == savings::PATH;
         assert_eq!(
             node.is_refused(method, &path).await,
             !may,

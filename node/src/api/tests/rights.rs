@@ -256,7 +256,10 @@ async fn every_kind_has_a_row_and_lets_pass_whom_it_names() {
             {
                 let path = format!("{base}/{plural}");
                 let listed = node.ask_as('n', "GET", &path, &Value::Null).await;
-                assert_eq!(listed.json()["items"], json!([]), "{}", listed.text);
+                match plural.starts_with("endpoint") {
+                    true => listed.is_status(403, "Forbidden"),
+                    false => assert_eq!(listed.json()["items"], json!([]), "{}", listed.text),
+                }
                 let answer = node.ask_as('n', "POST", &path, &Value::Null).await;
                 assert!(answer.text.contains("krakectl apply"), "{}", answer.text);
                 continue;

@@ -58,8 +58,8 @@ mod undo;
 mod users;
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 
 use axum::extract::{Request, State};
 use axum::response::Response;
@@ -169,6 +169,8 @@ struct Shared {
     blocked: Mutex<BTreeSet<NodeId>>,
     /// Whether an earlier version made the certificate.
     has_old_certificate: AtomicBool,
+    /// The CA of that certificate.
+    loopback_authority: OnceLock<String>,
 }
 
 type ApiState = Arc<Shared>;
@@ -206,6 +208,7 @@ impl Shared {
             coverage: Coverage::default(),
             blocked: Mutex::default(),
             has_old_certificate: AtomicBool::new(false),
+            loopback_authority: OnceLock::new(),
         })
     }
 }

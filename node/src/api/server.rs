@@ -52,6 +52,7 @@ impl Api {
         shared
             .has_old_certificate
             .store(!certificate.names_its_authority(), Ordering::Relaxed);
+        (shared.loopback_authority).get_or_init(|| certificate.authority().to_owned());
         let certificates = Certificates::load(config, &certificate)?;
         let addresses = config.api_addresses().into_iter();
         let signer = &shared.parts.federation.seals.own.signer;

@@ -27,7 +27,10 @@ pub(super) async fn entrance(State(shared): State<ApiState>) -> Json<Entrance> {
     let directory = shared.parts.access.directory();
     let issuers = directory.issuers.iter();
     let issuers = issuers.filter_map(|(name, spec)| Some((name.clone(), spec.oidc.clone()?)));
+    let is_near = nodes.first().is_some_and(|(_, api)| api.is_on_loopback());
+    let loopback = shared.loopback_authority.get().filter(|_| is_near);
     Json(Entrance {
+        loopback_authority: loopback.cloned().unwrap_or_default(),
         federation: federation.genesis.name.clone(),
         nodes,
         issuers: issuers.collect(),

@@ -9,7 +9,8 @@ use std::time::Duration;
 use krake_testnet::containers::IMAGE;
 use krake_testnet::packages::{installed_or_conda, once, output_of};
 use krake_testnet::progress::Progress;
-use krake_tests::{Testnet, run_within, succeeded};
+use krake_tests::apps::ctl;
+use krake_tests::{Testnet, program, run_within, succeeded};
 
 const CLIENT: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
@@ -38,14 +39,24 @@ fn informers_waiting_edits_logs_shells_and_ports_work_as_at_a_cluster() {
     let net = Testnet::small(&["--kube=containers", "--sites=2"]);
     // The pods of the federation run at the other site.
     let site = net.site("dresden");
-    for kubeconfig in [&site.kubeconfig, &site.api_kubeconfig] {
+    let token = ctl(&net, "user create dev --role edit -n default -q").stdout;
+    let mut krakectl = Command::new(program("krakectl"));
+    krakectl.args(["--server", &site.api, "config", "kubeconfig"]);
+    krakectl.env("KRAKE_TOKEN", String::from_utf8(token).unwrap().trim());
+    let printed = krakectl.output().unwrap();
+    succeeded(&printed);
+    let of_user = net.directory().join("dev.kubeconfig");
+    std::fs::write(&of_user, printed.stdout).unwrap();
+    for kubeconfig in [&site.kubeconfig, &of_user] {
         let mut client = Command::new(&java);
         client.arg("--class-path").arg(&libraries);
         client.args([CLIENT, IMAGE]).env("KUBECONFIG", kubeconfig);
         client.env("KUBERNETES_NAMESPACE", "default");
         // fabric8 takes the key of a client certificate for RSA, unless its header says otherwise.
         client.env("KUBERNETES_CERTS_CLIENT_KEY_ALGO", "EC");
-        let printed = succeeded(&run_within(&mut client, Duration::from_secs(600)));
+        let output = run_within(&mut client, Duration::from_secs(600));
+        succeeded(&output);
+        let printed = String::from_utf8_lossy(&output.stdout);
         assert_eq!(printed, EXPECTED, "with {}", kubeconfig.display());
     }
 }

@@ -175,11 +175,23 @@ pub struct NodeApi {
 }
 
 impl NodeApi {
+    /// Whether its first address leads to it only from its own host.
+    pub fn is_on_loopback(&self) -> bool {
+        self.urls.first().is_some_and(|url| is_loopback(url))
+    }
+
     /// A text that identifies the node's CA, for people to compare.
     pub fn fingerprint(&self) -> String {
         let hash = blake3::hash(self.certificate_authority.trim().as_bytes());
         hash.to_hex()[..40].to_owned()
     }
+}
+
+/// Whether a URL, or the path of a socket, stays on the client's host.
+pub fn is_loopback(url: &str) -> bool {
+    let host = url.split_once("://").map_or(url, |(_, host)| host);
+    let beginnings = ["127.", "[::1]", "localhost:", "/"];
+    beginnings.iter().any(|near| host.starts_with(near))
 }
 
 /// What a client needs to log in.
@@ -192,6 +204,10 @@ pub struct Entrance {
     pub nodes: Vec<(String, NodeApi)>,
     /// The OpenID providers by name.
     pub issuers: Vec<(String, Oidc)>,
+    /// The CA (PEM) of the answering node for a client on its host that asks for no name, as
+    /// fabric8 does. Empty unless the node's first address is a loopback address.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub loopback_authority: String,
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args, ValueEnum, ValueHint};
-use krake_access::identity::{ENTRANCE_PATH, Entrance, SERVER_NAME};
+use krake_access::identity::{ENTRANCE_PATH, Entrance, SERVER_NAME, is_loopback};
 use krake_access::rbac::Grant;
 use krake_access::roles;
 use serde::Deserialize;
@@ -142,14 +142,8 @@ pub fn untrusted(message: String) -> Report {
 /// The addresses of its nodes, for a user who reaches one at `url`. The loopback address of another
 /// machine is of no use.
 pub fn addresses(entrance: &Entrance, url: &str) -> Vec<String> {
-    let is_near = |url: &str| {
-        let host = url.split_once("://").map_or(url, |(_, host)| host);
-        ["127.", "[::1]", "localhost:", "/"]
-            .iter()
-            .any(|near| host.starts_with(near))
-    };
     let all = entrance.nodes.iter().flat_map(|(_, api)| api.urls.clone());
-    all.filter(|other| is_near(url) || !is_near(other))
+    all.filter(|other| is_loopback(url) || !is_loopback(other))
         .collect()
 }
 
@@ -490,7 +484,7 @@ pub async fn kubeconfig_of(session: &Session, shared: Option<&str>) -> Outcome<V
     });
     let servers: Vec<(String, String)> = shared.into_iter().chain(nodes).collect();
     let (trusted, user_name) = (
-        STANDARD.encode(authorities(&entrance)),
+        STANDARD.encode(authorities(&entrance) + &entrance.loopback_authority),
         format!("{name}@{federation}"),
     );
     let clusters = servers.iter().map(|(name, url)| {

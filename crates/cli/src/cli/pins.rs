@@ -26,6 +26,8 @@ pub fn signer((site, api): &(String, NodeApi)) -> Option<NodeId> {
 pub fn only<'a>(entrance: &Entrance, nodes: impl IntoIterator<Item = &'a NodeId>) -> Entrance {
     let (mut own, nodes) = (entrance.clone(), Vec::from_iter(nodes));
     (own.nodes).retain(|one| signer(one).is_some_and(|node| nodes.contains(&&node)));
+    // No holder has signed it.
+    own.loopback_authority.clear();
     for (_, api) in &mut own.nodes {
         api.urls.retain(|url| url.starts_with("https://"));
     }

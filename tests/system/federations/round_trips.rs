@@ -205,12 +205,16 @@ fn a_schedule_is_checked_also_in_an_application(node: &Site) {
     cron_job["metadata"]["name"] = "nightly".into();
     cron_job["spec"]["timeZone"] = "Europe/Berln".into();
     refused(&node.apply(&cron_job), &["spec.timeZone", "Europe/Berlin"]);
-    let application = json!({"apiVersion": "krake.dev/v1", "kind": "Application",
+    let mut application = json!({"apiVersion": "krake.dev/v1", "kind": "Application",
         "metadata": {"name": "nightly"}, "spec": {"source": {"manifests": [cron_job]}}});
     refused(
         &node.apply(&application),
         &["spec.source.manifests[0].spec.timeZone"],
     );
+    let spec = &mut application["spec"]["source"]["manifests"][0]["spec"];
+    spec["timeZone"] = "Europe/Berlin".into();
+    spec["jobTemplate"]["spec"]["template"]["spec"]["containers"][0]["imagePullPolicy"] = "".into();
+    succeeded(&node.apply(&application));
 }
 
 #[test]

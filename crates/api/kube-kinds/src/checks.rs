@@ -204,7 +204,9 @@ impl<'a> Checks<'a> {
             } else {
                 "OnDelete"
             };
-            self.one_of(&format!("/spec/{field}/type"), &["RollingUpdate", other]);
+            let is_known = strategy["type"] == "RollingUpdate" || strategy["type"] == other;
+            let rule = format!("its type must be RollingUpdate or {other}");
+            self.refuse_if(!is_known, &format!("/spec/{field}"), &rule);
             if strategy.get("rollingUpdate").is_some() && strategy["type"] != "RollingUpdate" {
                 let message = "Forbidden: only the type RollingUpdate has this field; remove it \
                                with `kubectl patch` or `kubectl edit` as you change the type";

@@ -20,6 +20,17 @@ impl Checks<'_> {
 
     fn port(&mut self, at: &str) {
         self.within(at, 1, u16::MAX.into());
+        self.port_name(at, "a number has no quotes, and a name has");
+    }
+
+    /// Checks the text at a pointer, if there is one.
+    fn port_name(&mut self, at: &str, rule: &str) {
+        let is_wrong = self.at(at).as_str().is_some_and(|name| {
+            let has_letter = name.contains(|letter: char| letter.is_ascii_lowercase());
+            name.len() > PORT_NAME_MAX || !is_domain_label(name) || !has_letter
+        });
+        let rule = format!("{rule} a lowercase letter, and at most 15 letters, digits and `-`");
+        self.refuse_if(is_wrong, at, &rule);
     }
 
     pub(super) fn container_values(&mut self, container: &str) {
@@ -28,10 +39,7 @@ impl Checks<'_> {
         for port in self.each(&at("ports")) {
             self.port(&format!("{port}/containerPort"));
             self.one_of(&format!("{port}/protocol"), &PROTOCOLS);
-            let name = text(self.at(&port), "/name");
-            let is_wrong = name.len() > PORT_NAME_MAX || !is_domain_label(name);
-            let rule = "must have at most 15 lowercase letters, digits and `-`";
-            self.refuse_if(is_wrong, &format!("{port}/name"), rule);
+            self.port_name(&format!("{port}/name"), "must have");
         }
         for variable in self.each(&at("env")) {
             let has_value = !text(self.at(&variable), "/value").is_empty();
@@ -44,6 +52,12 @@ impl Checks<'_> {
             let count = handlers.filter(|name| found.get(name).is_some()).count();
             let rule = "must have exactly one of exec, httpGet, tcpSocket and grpc";
             self.refuse_if(count != 1, &probe, rule);
+            for handler in ["httpGet", "tcpSocket", "grpc"] {
+                self.port(&format!("{probe}/{handler}/port"));
+            }
+            if !probe.ends_with("readinessProbe") {
+                self.within(&format!("{probe}/successThreshold"), 1, 1);
+            }
         }
     }
 
@@ -51,7 +65,13 @@ impl Checks<'_> {
         let types = ["ClusterIP", "NodePort", "LoadBalancer", "ExternalName"];
         self.one_of("/spec/type", &types);
         let (ports, mut names) = (self.each("/spec/ports"), BTreeSet::new());
+        let (mut numbers, is_internal) = (BTreeSet::new(), self.at("/spec/type") == "ClusterIP");
         for port in &ports {
+            let protocol = self.at(port)["protocol"].as_str().unwrap_or("TCP");
+            let is_taken = !numbers.insert((number(self.at(port), "/port"), protocol));
+            self.refuse_if(is_taken, port, "another entry has this port and protocol");
+            let rule = "needs the type NodePort or LoadBalancer";
+            self.refuse_if(is_internal, &format!("{port}/nodePort"), rule);
             self.port(&format!("{port}/port"));
             self.port(&format!("{port}/targetPort"));
             self.one_of(&format!("{port}/protocol"), &PROTOCOLS);

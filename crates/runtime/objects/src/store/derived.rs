@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use krake_consensus::{Change, Entry, Listed};
-use krake_kube_api::{Cause, Kind, Scope, schema};
+use krake_kube_api::{Cause, Kind, Scope, schema, types};
 use krake_model::Viewed as _;
 use krake_model::application::{AppPhase, ApplicationStatus};
 use krake_model::plain::{self, PlainKind};
@@ -77,6 +77,9 @@ pub(crate) fn admitted(
     if !mistyped.is_empty() {
         return Err(mistyped);
     }
+    // Charts write empty values, such as `imagePullPolicy: ""`, which mean the default.
+    types::normalize(schema, &mut object, "")
+        .map_err(|error| vec![Cause::new("spec", error.message)])?;
     derived::adopt(&mut object, application);
     krake_kube_kinds::admit(kind, None, &mut object).map_err(|error| error.causes)?;
     Ok(object)

@@ -96,12 +96,13 @@ pub(super) fn choose(problem: &Problem, judged: &[Judged<'_>]) -> Choice {
         return moved(explain_move(problem, judged, &why));
     }
     if is_done {
-        let end = if problem.activity == Activity::Failed {
-            "failed"
-        } else {
-            "completed"
+        let why = match problem.activity {
+            Activity::Failed => "it has failed",
+            // A new owner has no report yet, and must not start a Job again that may have ended.
+            Activity::RunsJobs if !problem.jobs_done => "its Jobs may still run there",
+            Activity::RunsJobs | Activity::Serves | Activity::Idle => "it has completed",
         };
-        return stay(format!("{current} stays: it has {end}"), None);
+        return stay(format!("{current} stays: {why}"), None);
     }
     // The user's setting keeps an application from moving to a better site, not from leaving one
     // that cannot run it.

@@ -376,6 +376,14 @@ fn a_site_that_is_drained_keeps_only_what_would_lose_its_data_or_has_ended() {
     let mut ended = drained(JOB);
     ended.has_ended = true;
     assert_eq!(decide(&ended).record.outcome, Outcome::Kept);
+    assert!(decide(&ended).record.reason.ends_with("it has completed"));
+    ended.activity = super::Activity::RunsJobs;
+    assert!(
+        decide(&ended)
+            .record
+            .reason
+            .ends_with("may still run there")
+    );
     let with_data = || {
         let mut running = drained("v1/ConfigMap");
         running.needs.has_data = true;

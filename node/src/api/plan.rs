@@ -58,7 +58,7 @@ use super::{ApiParts, ApiState};
 /// The largest number of applications in one plan.
 const PLAN_MAX: usize = 200;
 /// How many of them are decided at the same time.
-const AT_ONCE: usize = 16;
+pub(super) const AT_ONCE: usize = 16;
 /// How long `why` waits for the answers of sites. The stored decision is shown without them.
 const APPRAISED_WITHIN: Duration = Duration::from_secs(3);
 /// How many sites are asked for one application. The answer is for a person who waits.
@@ -254,7 +254,31 @@ async fn decide_one(parts: &ApiParts, question: &mut Question, memory: &Memory) 
     }
 }
 
-/// The same for all slots of an application at several sites.
+/// Why the best other sites would refuse a stored application if it had to leave the `emptied`
+/// ones. Only a site knows its policy, its Kubernetes nodes and its queue.
+pub(super) async fn refusals_elsewhere(
+    parts: &ApiParts,
+    app: &AppKey,
+    emptied: &[&str],
+) -> Option<Vec<(Target, String)>> {
+    let object = stored(&parts.federation.catalog, app)?;
+    let question = question(parts, Some(object.clone()), object);
+    let mut question = question.filter(|question| question.slots.is_none())?;
+    let sites = question.problem.sites.iter_mut();
+    for site in sites.filter(|site| emptied.contains(&&*site.target.site)) {
+        (site.cordoned, site.draining) = (true, true);
+    }
+    decide_one(parts, &mut question, &Memory::default()).await;
+    let refusals = question.problem.sites.into_iter().flat_map(|site| {
+        let target = site.target;
+        site.refusals
+            .into_iter()
+            .map(move |why| (target.clone(), why))
+    });
+    Some(refusals.collect())
+}
+
+/// Like [`decide_one`], for all slots of an application at several sites.
 async fn decide_slots(parts: &ApiParts, question: &Question, slots: &Slots) -> Preview {
     let (mut refusals, mut asked) = (BTreeMap::new(), BTreeSet::new());
     let mut rounds = 0;

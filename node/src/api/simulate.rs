@@ -193,7 +193,7 @@ fn subjects(parts: &ApiParts, scope: &Scope, failed: &[String]) -> Vec<Subject> 
 }
 
 /// The groups of which at most half of the voters are alive.
-fn without_majority(parts: &ApiParts, world: &dyn World) -> BTreeSet<GroupId> {
+pub(super) fn without_majority(parts: &ApiParts, world: &dyn World) -> BTreeSet<GroupId> {
     let catalog = &parts.federation.catalog;
     let members = catalog.members().into_iter();
     let alive: BTreeSet<u64> = members

@@ -1,29 +1,38 @@
 //! `/v1/stakes/SITE`: what happens to the applications and the data at a site that is emptied.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use axum::Json;
 use axum::extract::{RawQuery, State};
+use futures::{FutureExt as _, StreamExt as _, stream};
 use http::StatusCode;
 use krake_answers::stakes::{add, paragraphs, with_status};
 use krake_model::AppKey;
 use krake_model::assignment::Assigned;
+use krake_model::decision::Target;
 use krake_model::legacy::FORGOTTEN;
 use krake_model::stakes::{Emptying, Outcome, Stake, Stakes};
 use krake_node_catalog::{records, volumes};
 use krake_node_objects::admission::transfers::volume_size;
 use krake_owner::stakes::{at_site, of_kept};
 use krake_owner::what_if::Supposed;
+use krake_owner::world::{Liveness, World as _};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::json::{Answer, Path, ProblemJson, unavailable};
-use super::{ApiParts, ApiState, checks};
+use super::{ApiParts, ApiState, checks, plan, simulate};
 
 pub(super) const PATH: &str = "/v1/stakes/{site}";
 /// How long the answer for a site that leaves waits for the newest state of the catalog.
 const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(2);
+/// How long the plan of a drain asks other sites. For the remaining applications, it goes by the
+/// sites' reports.
+const ASKED_WITHIN: Duration = Duration::from_secs(3);
+
+/// Why other sites refuse each application now.
+type Refusals = BTreeMap<AppKey, Vec<(Target, String)>>;
 
 /// See [`krake_answers::stakes::path`].
 #[derive(Debug, Default, Deserialize)]
@@ -55,7 +64,14 @@ pub(super) async fn show(
         true => Vec::new(),
         false => forgotten(&shared, &site).await,
     };
-    let work = tokio::task::spawn_blocking(move || in_catalog(&shared.parts, &site, how, &query));
+    let mut refusals = Refusals::new();
+    if !is_brief && how == Emptying::Drain {
+        let emptied = Vec::from_iter(query.with.split(',').chain([&*site]));
+        stakes.extend(quorum(&shared.parts, &site, &emptied));
+        refusals = ask_sites(&shared.parts, &site, &emptied).await;
+    }
+    let work = move || in_catalog(&shared.parts, (&site, how), &query, &refusals);
+    let work = tokio::task::spawn_blocking(work);
     stakes.extend(work.await.map_err(unavailable)?);
     let paragraphs = paragraphs(&stakes, how);
     let mut answer = json!(Stakes { stakes });
@@ -84,18 +100,62 @@ fn concerns(assign: &Assigned, site: &str) -> bool {
     (copies.chain(transfers).chain(others)).any(|at| at.site == site)
 }
 
-fn in_catalog(parts: &ApiParts, site: &str, how: Emptying, query: &Query) -> Vec<Stake> {
+fn apps_at(parts: &ApiParts, site: &str) -> BTreeSet<AppKey> {
+    let assigns = parts.federation.catalog.read_all(&records::assignments());
+    let assigns = assigns.into_iter().map(|(_, assign, _)| assign);
+    let concerned = assigns.filter(|assign| concerns(assign, site));
+    concerned.map(|assign| assign.app).collect()
+}
+
+/// Asks the other sites about the applications of a site, for as long as a person waits.
+async fn ask_sites(parts: &ApiParts, site: &str, emptied: &[&str]) -> Refusals {
+    let questions = apps_at(parts, site).into_iter().map(|app| {
+        async move { Some((plan::refusals_elsewhere(parts, &app, emptied).await?, app)) }.boxed()
+    });
+    let answers = stream::iter(questions).buffer_unordered(plan::AT_ONCE);
+    let answers = answers.take_until(tokio::time::sleep(ASKED_WITHIN));
+    let answers = answers.collect::<Vec<_>>().await.into_iter().flatten();
+    answers.map(|(refusals, app)| (app, refusals)).collect()
+}
+
+/// The warning for a site whose votes a lost site cannot take over.
+fn quorum(parts: &ApiParts, site: &str, emptied: &[&str]) -> Option<Stake> {
+    let real = parts.federation.moment();
+    let members = parts.federation.catalog.members();
+    let is_lost = |node| real.liveness(node, parts.defaults.detect_after) == Liveness::Lost;
+    let lost = members.iter().filter(|member| is_lost(&member.node));
+    let lost = Vec::from_iter(lost.map(|member| member.site.name.as_str()));
+    let mut supposed = Supposed::new(&real);
+    for site in emptied {
+        // The list has an empty name if no other site is emptied.
+        let _ = supposed.fail(site);
+    }
+    let is_needed = !lost.is_empty()
+        && !lost.contains(&site)
+        && !simulate::without_majority(parts, &supposed).is_empty();
+    let detail = format!(
+        "the catalog needs its vote, because of the loss of {}. Keep it running until the drain ends",
+        lost.join(", ")
+    );
+    is_needed.then(|| Stake::new(&site, Outcome::Quorum, detail))
+}
+
+fn in_catalog(
+    parts: &ApiParts,
+    (site, how): (&str, Emptying),
+    query: &Query,
+    refusals: &Refusals,
+) -> Vec<Stake> {
     let (federation, real) = (&parts.federation, parts.federation.moment());
     let catalog = &federation.catalog;
     let mut supposed = Supposed::new(&real);
     for site in query.with.split(',').chain([site]) {
         supposed.empty(site, how);
     }
-    let assigns = catalog.read_all(&records::assignments()).into_iter();
-    let assigns = assigns.filter(|(_, assign, _)| concerns(assign, site));
     let load = |key: &AppKey| krake_node_owner::stored(federation, &parts.defaults, key);
     let mut stakes = Vec::new();
-    for key in BTreeSet::from_iter(assigns.map(|(_, assign, _)| assign.app)) {
+    for key in apps_at(parts, site) {
+        supposed.refuse(refusals.get(&key).map_or(&[], Vec::as_slice));
         let Some((app, slots, _)) = load(&key) else {
             stakes.push(Stake::new(&key, Outcome::Moves, "it cannot be read"));
             continue;

@@ -53,6 +53,8 @@ test("a broken version is the headline, and links to its application", async ({
   await expectEverywhere(page, "broken", "press", said, "rollout undo default/press");
   await worst(page).getByRole("link", { name: "default/press" }).click();
   await expect(page.getByRole("region", { name: /pods/ })).toContainText("CrashLoopBackOff");
+  const phase = () => JSON.parse(krakectl("get app press -o json")).status.phase;
+  await expect.poll(phase, { timeout: 120_000 }).toBe("Degraded");
   krakectl("rollout undo press");
   const revisions = page.getByRole("region", { name: "Revisions" }).getByRole("listitem");
   await expect(revisions).toHaveText([/Revision 3(?!.*failed)/s, /Revision 2.*failed/s]);
@@ -128,6 +130,7 @@ test("the plan of a drain is that of krakectl, also with a lost site", async ({
   }).toPass({ timeout: 60_000 });
   await expect(plan).toContainText(`(vault-rows) stay at ${other.name} as the only copy`);
   await expect(plan).not.toContainText("nothing would be decided");
+  await expect(plan).toContainText(`needs its vote, because of the loss of ${last.name}`);
   await expectAccessible(page);
 
   await startJob("later", { "krake.dev/require": `site = ${other.name}` });

@@ -242,7 +242,7 @@ fn failed_indexes_count_for_the_whole_array() {
     explains(net, "array", "10 of 12 done, 2 failed failed 3, 9");
     explains(net, "array", "ended with exit code 1");
     let logs = succeeded(&ctl(net, "logs job/array --failed"));
-    assert_eq!(logs.lines().count(), 2, "{logs}");
+    assert_eq!(logs.matches("[array-").count(), 2, "{logs}");
     let events = "/api/v1/namespaces/default/events?fieldSelector=involvedObject.kind%3DJob,involvedObject.name%3Darray";
     assert!(succeeded(&node(net).raw(events)).contains("FailedIndexes"));
     node(net).delete(&["jobs", "array"]);

@@ -61,6 +61,41 @@ fn the_claim_of_an_uninstalled_database_holds_its_namespace_and_is_named() {
 }
 
 #[test]
+fn a_drain_plan_has_the_refusal_of_the_next_site_and_the_need_for_a_vote() {
+    let net = &Testnet::small(&["--sites=3"]);
+    // No report has the labels of Kubernetes nodes.
+    let stockholm = net.site("stockholm");
+    let nodes: serde_json::Value =
+        serde_json::from_slice(&stockholm.cluster_raw("/api/v1/nodes").stdout).unwrap();
+    let name = nodes["items"][0]["metadata"]["name"].as_str().unwrap();
+    let label = json!({"metadata": {"labels": {"disk": "fast"}}});
+    let path = format!("/api/v1/nodes/{name}");
+    succeeded(&stockholm.cluster_request(http::Method::PATCH, &path, Some(&label)));
+    let mut picky = app("picky", "10m", "carbon");
+    picky["spec"]["source"]["manifests"][0]["spec"]["template"]["spec"]["nodeSelector"] =
+        json!({"disk": "fast"});
+    for (name, application) in [("picky", picky), ("web", app("web", "10m", "carbon"))] {
+        succeeded(&node(net).apply(&application));
+        runs_only_at(net, name, "stockholm");
+    }
+    let plan = || ctl(net, "site drain stockholm --dry-run");
+    wait_for("the plan has the answers of the sites", SOON, || {
+        let said = succeeded(&plan());
+        has_all(&said, &["default/web: it moves to paris"]);
+        assert!(!said.contains("needs its vote"), "{said}");
+        said.contains("until another site fits (default/picky)")
+            .then_some(())
+    });
+
+    net.run(&["chaos", "kill", "paris"]);
+    wait_for("the plan names the vote", SOON, || {
+        let said = String::from_utf8(plan().stderr).ok()?;
+        said.contains("needs its vote, because of the loss of paris")
+            .then_some(())
+    });
+}
+
+#[test]
 fn the_last_public_gateway_is_named_and_needs_no_confirmation() {
     let net = &Testnet::small(&["--sites=2", "--gateways"]);
     let warning = "no client reaches a published name without this site";

@@ -64,6 +64,7 @@ const fn heading(outcome: Outcome, how: Emptying) -> &'static str {
             }
         },
         Outcome::LastGateway => "warning: no client reaches a published name without this site",
+        Outcome::Quorum => "warning: nothing can be changed or fail over while this site is off",
         Outcome::Moves => "Applications move to other sites",
     }
 }

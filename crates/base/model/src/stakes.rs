@@ -42,6 +42,8 @@ pub enum Outcome {
     OnlyStandby,
     /// No other site has a public gateway.
     LastGateway,
+    /// Another site is lost, so the catalog has no quorum without this one.
+    Quorum,
     /// An application moves without data, or its move has not ended. An outcome of a later version
     /// counts as this one, so that a drain waits for it.
     #[serde(other)]
@@ -62,7 +64,8 @@ impl Outcome {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Stake {
-    /// `NAMESPACE/NAME` of the application, or of the claim of a kept volume; or a gateway's name.
+    /// `NAMESPACE/NAME` of the application, or of the claim of a kept volume; or the name of a
+    /// gateway or site.
     pub name: String,
     /// What happens to it.
     pub outcome: Outcome,

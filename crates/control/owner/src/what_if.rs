@@ -100,6 +100,14 @@ impl<'a> Supposed<'a> {
         }
     }
 
+    /// Notes why sites refuse the application that is decided next, and forgets earlier refusals.
+    pub fn refuse(&mut self, refusals: &[(Target, String)]) {
+        for site in &mut self.sites {
+            let own = refusals.iter().filter(|(target, _)| *target == site.target);
+            site.refusals = own.map(|(_, why)| why.clone()).collect();
+        }
+    }
+
     /// Gives a site another value, and computes the metrics that are derived from it.
     ///
     /// # Errors

@@ -53,11 +53,17 @@ test("a broken version is the headline, and links to its application", async ({
   await expectEverywhere(page, "broken", "press", said, "rollout undo default/press");
   await worst(page).getByRole("link", { name: "default/press" }).click();
   await expect(page.getByRole("region", { name: /pods/ })).toContainText("CrashLoopBackOff");
+  // The application is Progressing until its Deployment gives up.
+  Object.assign(app.spec.source.manifests[0].spec, { progressDeadlineSeconds: 1 });
+  krakectl("apply -f -", app);
   const phase = () => JSON.parse(krakectl("get app press -o json")).status.phase;
-  await expect.poll(phase, { timeout: 120_000 }).toBe("Degraded");
-  krakectl("rollout undo press");
+  await expect.poll(phase).toMatch(/Degraded|Failed/);
+  // Events and revisions have whole seconds, so the undo must come in a later one.
+  const second = () => Math.floor(Date.now() / 1000);
+  await expect.poll(second).toBeGreaterThan(second());
+  krakectl("rollout undo press --to-revision 1");
   const revisions = page.getByRole("region", { name: "Revisions" }).getByRole("listitem");
-  await expect(revisions).toHaveText([/Revision 3(?!.*failed)/s, /Revision 2.*failed/s]);
+  await expect(revisions).toHaveText([/Revision 4(?!.*failed)/s, /Revision 3.*failed/s, /Revision 2/]);
   krakectl("delete app press --wait");
   forgive(/status of 404.*press/);
 });

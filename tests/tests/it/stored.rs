@@ -166,6 +166,10 @@ async fn is_as_stored(net: &Testnet, stored: &Value) {
         for volume in further["volumes"].as_array_mut().unwrap() {
             volume[1]["canSetAside"] = volume[1]["bound"].clone();
         }
+        // Their answers had no mark for a failed revision.
+        for revision in further["revisions"]["revisions"].as_array_mut().unwrap() {
+            revision["failed"] = false.into();
+        }
         becomes("further", &further, || {
             let mut now = shown::further(net, period)?;
             if stored.get("work").is_some() && is_close(&now["savings"], &further["savings"]) {

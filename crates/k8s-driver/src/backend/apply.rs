@@ -16,7 +16,7 @@ use serde_json::Value;
 use super::fingerprint::Fingerprint;
 use super::jobs::withheld::waits;
 use super::objects::{DEFINITION, reference};
-use super::ownership::taken;
+use super::ownership::still_taken;
 use super::sharing::may_share;
 use super::waves::waves;
 use super::{AT_ONCE, Inner, Known, hooks, outdated};
@@ -159,7 +159,11 @@ impl Inner {
                 .holders(&known, noted.uid, (&noted.namespace, object));
             let is_rival = |other: &&&Known| !may_share([&noted.app, &other.ledger.app], object);
             if let Some(other) = others.iter().find(is_rival) {
-                return Err(taken(object, &other.ledger.app.to_string()));
+                return Err(still_taken(
+                    object,
+                    &noted.app,
+                    &other.ledger.app.to_string(),
+                ));
             }
         }
         let entry = known.entry(noted.uid).or_insert_with(|| Known {

@@ -1,6 +1,7 @@
 //! Which objects an application may own: the site admits their kind, and their name is free.
 
 use krake_driver::{BackendError, Code, Workload};
+use krake_model::AppKey;
 use krake_model::keys::{APP_ANNOTATION, UID_LABEL};
 
 use super::Inner;
@@ -36,6 +37,16 @@ pub(super) fn taken(object: &ObjectRef, other: &str) -> BackendError {
         Code::Conflict,
         format!("{object} belongs to application {other}; rename one of the two"),
     )
+}
+
+/// Like [`taken`], for an apply of `own`. Another application of the same name is an earlier one,
+/// whose objects go when its pods have ended.
+pub(super) fn still_taken(object: &ObjectRef, own: &AppKey, other: &str) -> BackendError {
+    if own.to_string() != other {
+        return taken(object, other);
+    }
+    let why = format!("{object} of an earlier application of this name is still being removed");
+    BackendError::new(Code::Busy, why)
 }
 
 impl Inner {
@@ -102,7 +113,7 @@ impl Inner {
                     .as_ref()
                     .and_then(|annotations| annotations.get(APP_ANNOTATION))
                     .unwrap_or(uid);
-                Err(taken(object, other))
+                Err(still_taken(object, &workload.app, other))
             }
             None if self.take_adopted(workload, &api, object, &found).await? => Ok(()),
             None if is_default_account(object) => Ok(()),

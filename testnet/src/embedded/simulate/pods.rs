@@ -21,9 +21,11 @@ use super::{Clock, Outcome, Write};
 const READY_AFTER: Duration = Duration::from_millis(30);
 /// Default run time of a pod that ends by itself.
 const RUN_TIME: Duration = Duration::from_millis(50);
-/// Time that containers need to stop. `kubectl delete` reads a pod twice after its deletion, and
-/// waits forever if a StatefulSet has replaced the pod in between.
-const END_TIME: Duration = Duration::from_millis(500);
+/// Time that containers need to stop.
+const END_TIME: Duration = Duration::from_millis(20);
+/// The same for a pod of a `StatefulSet`. `kubectl delete` reads a pod twice after its deletion,
+/// and waits forever if another pod has taken its name in between.
+const END_TIME_IN_SET: Duration = Duration::from_millis(500);
 /// Annotation with the time until a pod is ready, such as `5s`.
 const READY_AFTER_ANNOTATION: &str = "testnet.krake.dev/ready-after";
 /// Annotation with the time for which a pod runs before it ends.
@@ -120,7 +122,8 @@ fn end(kubelets: &mut Kubelets, key: &Key, pod: &Arc<Value>, clock: &Clock) -> O
         .ending
         .entry(uid(pod).to_owned())
         .or_insert(clock.now);
-    let over = clock.after(since, END_TIME);
+    let is_in_set = text(pod, "/metadata/ownerReferences/0/kind") == "StatefulSet";
+    let over = clock.after(since, if is_in_set { END_TIME_IN_SET } else { END_TIME });
     let mut outcome = Outcome::default();
     if clock.now < over {
         outcome.wake_at(over);

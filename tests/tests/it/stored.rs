@@ -132,11 +132,12 @@ async fn opens_whole(file: &str, meanwhile: impl FnOnce(&Testnet)) {
     if stored.get("sealed").is_some() {
         sealed::user_changes_password(net, "second", "third");
     }
-    if stored.get("jobs").is_some() {
-        jobs::can_be_started(net);
-    }
+    // This comes first, because its waiting Job soon gets all capacity that its site frees.
     if stored.get("batches").is_some() {
         batches::go_on(net);
+    }
+    if stored.get("jobs").is_some() {
+        jobs::can_be_started(net);
     }
     if stored.get("work").is_some() {
         work::goes_on(net);

@@ -10,9 +10,9 @@ use krake_model::plain::app_of_job;
 use krake_model::{Timestamp, Viewed as _};
 use krake_workload::data::Claims;
 use krake_workload::jobs::Progress;
-use krake_workload::jobs::{JobView, Trouble, comes_to_rest};
+use krake_workload::jobs::{JobKind, Trouble, comes_to_rest};
 use krake_workload::pods::pods_of;
-use krake_workload::{data, digest, list, needs, outage};
+use krake_workload::{data, digest, list, needs, outage, title};
 use serde::Deserialize as _;
 
 use super::HealthState;
@@ -300,7 +300,11 @@ impl Rules<'_> {
         let failed = &self.status.failed_jobs;
         let own = self.manifests.iter();
         let own = own.filter(|job| !failed.is_empty() && failed.contains(&digest(job)));
-        labels.extend(own.filter_map(|job| Some(JobView::of(job)?.label())));
+        // A Pod of an Application is no plain Job, and neither is the work of an unknown operator.
+        labels.extend(own.filter_map(|job| match JobKind::of(job) {
+            Some(kind) => Some(kind.label(job.view().name())),
+            None => (!self.app.app_view().is_composed()).then(|| title(job)),
+        }));
         labels
     }
 
@@ -331,7 +335,10 @@ impl Rules<'_> {
             false => Degraded,
         };
         let help = format!("{logs} shows its output; {remedy}, or delete it");
-        let detail = format!(": {}", title_of(first));
+        let detail = match first.contains('/') {
+            true => format!(": {first}"),
+            false => format!(": {}", title_of(first)),
+        };
         let finding = self.report(state, ("has a failed Job", &detail), help, None);
         finding.failed_job = Some(job);
         if is_plain {

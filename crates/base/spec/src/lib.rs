@@ -3,6 +3,7 @@
 //! [`validate`] turns a spec into a [`ResolvedPolicy`]. The modules read its parts:
 //!
 //! - [`constraint`]: the grammar of `spec.placement.require`
+//! - [`residency`]: the constraints that also hold for volumes, Secrets and traffic
 //! - [`home`]: entries that mean sites, by name or by labels
 //! - [`place`]: the entries of `spec.placement.near`
 //! - [`several`]: the keys for several sites
@@ -24,6 +25,7 @@ pub mod outlook;
 pub mod place;
 mod policy;
 pub mod publishing;
+pub mod residency;
 pub mod several;
 pub mod site;
 mod ttl;

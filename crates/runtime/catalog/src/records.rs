@@ -98,6 +98,10 @@ pub const OPERATORS_LIMITED: &str = "operators-limited";
 pub const TRUSTED_OPERATOR: &str = "trusted-operator";
 /// The meta group's key that an upgrade to level 6 has created. Newer federations lack it.
 pub const CLOSED_SINCE: &str = "closed-since";
+/// The meta group's key of the public half of the federation's recovery key.
+pub const RECOVERY_KEY: &str = "recovery-key";
+/// A shard's key that asks each node to remove from its disk what was replaced up to this write.
+pub const PURGE: &str = "purge";
 /// Prefix of the proofs of host names.
 pub const PROOFS: &str = "proofs/";
 /// Prefix of Application objects.
@@ -165,6 +169,7 @@ places! {
     operators_limited: Key<bool> = Home::META, OPERATORS_LIMITED;
     trusted_operator: Key<NodeId> = Home::META, TRUSTED_OPERATOR;
     closed_since: Key<bool> = Home::META, CLOSED_SINCE;
+    recovery_key: Key<NodeId> = Home::META, RECOVERY_KEY;
     proofs: Prefix<Proof> = Some(Home::META), PROOFS;
     claims: Prefix<String> = Some(Home::META), CLAIMS;
     departed: Prefix<Departure> = Some(Home::META), DEPARTED;
@@ -174,6 +179,11 @@ places! {
     assignments: Prefix<Assigned> = None, ASSIGN;
     savings_days: Prefix<Day> = None, SAVINGS_DAYS;
     tombstones: Prefix<Tombstone> = None, TOMBS;
+}
+
+/// The place of [`PURGE`] in a shard. Only its revision counts.
+pub fn purge_key(group: GroupId) -> Key<bool> {
+    Key::new(Home::Group(group), PURGE)
 }
 
 /// Key of the seal of a namespace.

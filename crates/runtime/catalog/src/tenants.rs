@@ -4,6 +4,7 @@ use krake_consensus::Entry;
 use krake_model::keys::{DOMAINS, SUSPENDED};
 use krake_model::{Genesis, Viewed as _};
 use krake_traffic::Tenants;
+use krake_workload::jobs::JobSettings;
 use serde_json::Value;
 
 use crate::catalog::Catalog;
@@ -39,6 +40,17 @@ pub fn suspension(namespace: &Value) -> Option<String> {
 pub fn suspension_of(catalog: &Catalog, namespace: &str) -> Option<String> {
     let (object, _) = catalog.read(&records::object("namespaces", "", namespace))?;
     suspension(&object).filter(|_| level::is_newest(catalog))
+}
+
+/// The constraints that an administrator has given a namespace, in this node's replica.
+pub fn constraints_of(catalog: &Catalog, namespace: &str) -> Vec<String> {
+    let found = catalog.read(&records::object("namespaces", "", namespace));
+    let found = found.filter(|_| level::is_newest(catalog));
+    let of = |(object, _): (Value, Entry)| {
+        let texts = JobSettings::of(&object).require().into_iter();
+        Vec::from_iter(texts.map(str::to_owned))
+    };
+    found.map(of).unwrap_or_default()
 }
 
 /// Reads this node's replica.

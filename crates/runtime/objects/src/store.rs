@@ -136,7 +136,8 @@ static WATCHED: LazyLock<Vec<String>> = LazyLock::new(|| {
 
 /// Other records in the meta group. They are followed so that a quiet watch of sites gets their
 /// revisions, too.
-const META_RECORDS: [&str; 11] = [
+const META_RECORDS: [&str; 12] = [
+    records::RECOVERY_KEY,
     records::PROOFS,
     records::TRUSTED_OPERATOR,
     records::SEALS,

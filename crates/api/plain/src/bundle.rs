@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 
 use krake_model::Viewed as _;
+use krake_workload::digest;
+use krake_workload::encrypted::is_encrypted;
 use krake_workload::shipped::{has_ended, is_protected, manifest_of, origin};
 use serde_json::Value;
 
@@ -36,9 +38,14 @@ pub fn of<'a>(objects: impl IntoIterator<Item = &'a Value>, before: &[Value]) ->
     let before: BTreeMap<&str, &Value> = before.collect();
     let manifest = |object: &Value| {
         let sent = before.get(object.view().uid());
+        let new = manifest_of(object);
+        // Encryption makes no new revision: a holder of the key encrypts the sent manifest in place.
+        let is_same = |sent: &Value| {
+            (is_encrypted(sent) || is_encrypted(&new)) && digest(sent) == digest(&new)
+        };
         // Another manifest would be another job, and would run again.
-        let kept = sent.filter(|_| has_ended(object));
-        kept.map_or_else(|| manifest_of(object), |sent| (*sent).clone())
+        let kept = sent.filter(|sent| has_ended(object) || is_same(sent));
+        kept.map_or(new, |sent| (*sent).clone())
     };
     let sent = objects.into_iter().filter(|object| is_sent(object));
     sent.map(manifest).collect()

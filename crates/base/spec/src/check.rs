@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use krake_model::application::{ApplicationSpec, FailoverMode, MigrationStrategy, Source};
 use krake_model::metric::MetricDefinition;
+use krake_workload::encrypted::is_encrypted;
 use krake_workload::machines;
 use krake_workload::needs;
 use serde_json::Value;
@@ -332,7 +333,8 @@ impl Check {
             self.error(path, message);
         }
         let bytes: usize = manifests.iter().map(|m| m.to_string().len()).sum();
-        if bytes > MANIFEST_BYTES_MAX {
+        // Encrypted values are longer, and were checked in the clear.
+        if bytes > MANIFEST_BYTES_MAX && !manifests.iter().any(is_encrypted) {
             self.error(
                 path,
                 format!(

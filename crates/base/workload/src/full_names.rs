@@ -10,6 +10,7 @@ use krake_model::Viewed as _;
 use serde_json::Value;
 
 use crate::calls::calls;
+use crate::encrypted::{NOTE, is_encrypted};
 
 /// The most names that are remembered of one object or one application.
 const NAMES_MAX: usize = 256;
@@ -75,6 +76,10 @@ pub fn find(objects: &[Value], is_service: impl Fn(&str, &str) -> bool) -> BTree
         }
     };
     for object in objects {
+        if is_encrypted(object) {
+            texts(&object[NOTE]["services"], &mut note);
+            continue;
+        }
         for part in ["spec", "data", "stringData"] {
             let is_encoded = part == "data" && object["kind"] == "Secret";
             texts(&object[part], &mut |text| match is_encoded {

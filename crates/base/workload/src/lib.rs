@@ -5,6 +5,7 @@ pub mod annotations;
 pub mod calls;
 pub mod custom;
 pub mod data;
+pub mod encrypted;
 pub mod full_names;
 pub mod history;
 pub mod hooks;
@@ -70,10 +71,19 @@ pub fn counterparts<'a>(items: &[Value], live: &'a Value) -> Vec<Option<&'a Valu
     paired.collect()
 }
 
-/// A short hash that distinguishes manifests. Clusters and the catalog store these.
+/// A short hash that distinguishes manifests. Clusters and the catalog store these. It stays the
+/// same when stored values are [`encrypted`].
 pub fn digest(manifest: &Value) -> String {
-    let hash = blake3::hash(manifest.to_string().as_bytes());
-    hash.to_hex()[..16].to_owned()
+    let text = manifest.to_string();
+    if !text.contains(encrypted::NOTE) {
+        return hash(&text);
+    }
+    let (own, earlier) = encrypted::digests(manifest);
+    earlier.unwrap_or(own)
+}
+
+fn hash(text: &str) -> String {
+    blake3::hash(text.as_bytes()).to_hex()[..16].to_owned()
 }
 
 /// Kind and name of an object, such as `Deployment/web`.

@@ -10,6 +10,7 @@ use krake_model::{Resources, Viewed as _};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value, json};
 
+use crate::encrypted::is_encrypted;
 use crate::{Unreadable, digest, list, quoted};
 
 /// The API version of both kinds.
@@ -305,11 +306,12 @@ impl Machine {
         }
         match manifest["kind"] == STACK {
             true => Self::of_stack(name, &manifest["spec"]),
-            false => Self::of_machine(name, &manifest["spec"]),
+            false => Self::of_machine(name, &manifest["spec"], is_encrypted(manifest)),
         }
     }
 
-    fn of_machine(name: &str, spec: &Value) -> Result<Self, Unreadable> {
+    /// Encrypted user data is longer, and was checked in the clear.
+    fn of_machine(name: &str, spec: &Value, is_encrypted: bool) -> Result<Self, Unreadable> {
         known_fields(
             ".spec",
             spec,
@@ -335,7 +337,7 @@ impl Machine {
         };
         let user_data = match &spec["userData"] {
             Value::Null => "",
-            Value::String(text) if text.len() <= USER_DATA_BYTES_MAX => text,
+            Value::String(text) if is_encrypted || text.len() <= USER_DATA_BYTES_MAX => text,
             _ => {
                 return wrong(
                     ".spec.userData",
@@ -498,7 +500,7 @@ impl Machine {
 pub fn ignored_user_data(manifest: &Value) -> Option<&'static str> {
     let text = manifest["spec"]["userData"]
         .as_str()
-        .filter(|_| is_machine(manifest))?;
+        .filter(|_| is_machine(manifest) && !is_encrypted(manifest))?;
     let text = text.trim().to_ascii_lowercase();
     let first = text.lines().next()?;
     let mut words = first.split_whitespace();

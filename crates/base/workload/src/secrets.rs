@@ -8,6 +8,7 @@ use krake_model::AppView;
 use krake_model::keys::{GENERATION, OBJECT};
 use serde_json::Value;
 
+use crate::encrypted::NOTE;
 use crate::hooks::HOOK;
 use crate::list;
 use crate::machines::{MACHINE, STACK, is_machine};
@@ -31,7 +32,7 @@ const SHOWN: [&str; 6] = [
     "items",
 ];
 /// The fewest bytes of an annotation that has a copy of an Application, also in a compressed form.
-const COPY_BYTES_MIN: usize = 128;
+pub const COPY_BYTES_MIN: usize = 128;
 /// The fewest bytes of a value that is looked for in messages. Shorter ones are in ordinary words.
 const QUOTED_BYTES_MIN: usize = 4;
 /// The most bytes that are kept of a message about a Secret. It is searched once for each value.
@@ -49,7 +50,8 @@ pub fn means_secret(manifest: &Value) -> bool {
     kind == "Secret" || is_core && (is_alike || manifest["stringData"].is_object())
 }
 
-fn is_secret(manifest: &Value) -> bool {
+/// Whether a manifest or a patch has secret values.
+pub fn is_secret(manifest: &Value) -> bool {
     let is_set = |field: &&str| !manifest["spec"][field].is_null();
     // A patch need not name its `apiVersion`.
     let is_patch = manifest["apiVersion"].is_null()
@@ -118,6 +120,7 @@ fn hide_in(manifest: &mut Value) {
     if !is_secret(manifest) {
         return;
     }
+    manifest.as_object_mut().map(|fields| fields.remove(NOTE));
     hide_annotations(manifest, |key, _| {
         ![OBJECT, GENERATION, HOOK].contains(&key)
     });

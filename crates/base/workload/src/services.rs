@@ -7,6 +7,7 @@ use krake_model::Viewed as _;
 use krake_model::keys::OFFER;
 use serde_json::Value;
 
+use crate::encrypted::Note;
 use crate::machines::{self, Machine};
 use crate::offers::{self, PodNames};
 use crate::{list, pods};
@@ -297,7 +298,9 @@ pub fn named_hosts(manifests: &[Value], namespace: &str) -> BTreeSet<String> {
 pub(crate) fn settings(manifests: &[Value], mut found: impl FnMut(&str, &str)) {
     for manifest in manifests {
         let is_secret = manifest["kind"] == "Secret";
-        if is_secret || manifest["kind"] == "ConfigMap" {
+        if let Some(note) = Note::of(manifest) {
+            (note.services.iter()).for_each(|(key, text)| found(key, text));
+        } else if is_secret || manifest["kind"] == "ConfigMap" {
             for field in ["data", "stringData"] {
                 for (key, value) in manifest[field].as_object().into_iter().flatten() {
                     let mut text = value.as_str().unwrap_or_default().as_bytes().to_vec();

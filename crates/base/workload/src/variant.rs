@@ -10,6 +10,7 @@ use krake_model::keys::SOURCE;
 use krake_model::several::{Bundle, Override, Variant};
 use serde_json::{Value, json};
 
+use crate::encrypted::{digests, is_encrypted};
 use crate::history::digest_of;
 use crate::jobs::{is_single, may_end};
 use crate::needs::kind_of;
@@ -77,7 +78,9 @@ pub fn render(
         let metadata = &manifest["metadata"];
         let annotations = &metadata["annotations"];
         let takes_note = metadata.is_object() && (annotations.is_null() || annotations.is_object());
-        if takes_note && manifest != *source {
+        // A patch that changes no value may still bring its note.
+        let differs = || !is_encrypted(source) || digests(&manifest).0 != digests(source).0;
+        if takes_note && manifest != *source && differs() {
             manifest["metadata"]["annotations"][SOURCE] = digest(source).into();
         }
         manifest

@@ -13,7 +13,7 @@ use serde_json::Value;
 use crate::signed::Signer;
 
 /// The beginning of a sealed value. The whole text is valid base64, as clients expect of Secrets.
-const PREFIX: &str = "krake+sealed+v1+";
+pub const PREFIX: &str = "krake+sealed+v1+";
 /// The first byte of a sealed text that was base64. The others are JSON.
 const WAS_BASE64: u8 = 0;
 const KEY_BYTES: usize = 32;

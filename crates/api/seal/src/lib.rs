@@ -9,8 +9,15 @@
 //! - [`custody`]: which holder has the newest data of an application
 //! - [`recovery`]: what a holder that has lost its files, or a restored catalog, needs
 //! - [`token`]: the texts that users keep
+//!
+//! The same keys encrypt the Secrets of applications that must stay in a country:
+//!
+//! - [`keyring`]: which nodes have the key of an application
+//! - [`encryption`]: its records with encrypted values
 
 pub mod custody;
+pub mod encryption;
+pub mod keyring;
 pub mod keys;
 pub mod recovery;
 pub mod seal;

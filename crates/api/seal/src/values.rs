@@ -13,7 +13,8 @@ use crate::keys::Keys;
 /// The annotation in which `kubectl apply` keeps a copy of the whole object.
 pub(crate) const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// The beginnings of the annotations that owners read.
-const READ_BY_OWNERS: [&str; 3] = ["krake.dev/", "helm.sh/", "kubernetes.io/change-cause"];
+pub(crate) const READ_BY_OWNERS: [&str; 3] =
+    ["krake.dev/", "helm.sh/", "kubernetes.io/change-cause"];
 /// The fields of a Secret that stay open. All others are sealed, because a typo can have any name.
 const OF_SECRETS: [&str; 7] = [
     "apiVersion",
@@ -43,13 +44,13 @@ const OF_METADATA: [&str; 14] = [
 ];
 
 /// Gets each value with the name of its field.
-type Visitor<'a> = dyn FnMut(&str, &mut Value) + 'a;
+pub(crate) type Visitor<'a> = dyn FnMut(&str, &mut Value) + 'a;
 
-fn fields(map: Option<&mut Value>) -> impl Iterator<Item = (&String, &mut Value)> {
+pub(crate) fn fields(map: Option<&mut Value>) -> impl Iterator<Item = (&String, &mut Value)> {
     map.and_then(Value::as_object_mut).into_iter().flatten()
 }
 
-fn items(list: Option<&mut Value>) -> impl Iterator<Item = &mut Value> {
+pub(crate) fn items(list: Option<&mut Value>) -> impl Iterator<Item = &mut Value> {
     list.and_then(Value::as_array_mut).into_iter().flatten()
 }
 
@@ -68,7 +69,7 @@ fn is_note(key: &str) -> bool {
     key == LAST_APPLIED || key.starts_with("checksum")
 }
 
-fn notes(value: &mut Value, visit: &mut Visitor<'_>) {
+pub(crate) fn notes(value: &mut Value, visit: &mut Visitor<'_>) {
     match value {
         Value::Object(all) => {
             let own = all.get_mut("metadata");
@@ -95,7 +96,7 @@ fn annotations(object: &mut Value, visit: &mut Visitor<'_>) {
 }
 
 /// The values that a site needs in the clear.
-fn secrets(object: &mut Value, visit: &mut Visitor<'_>) {
+pub(crate) fn secrets(object: &mut Value, visit: &mut Visitor<'_>) {
     items(object.get_mut("items")).for_each(|one| secrets(one, visit));
     // A patch need not name its `apiVersion`.
     let is_ours = object["apiVersion"].is_null() || object["apiVersion"] == API_VERSION;

@@ -38,6 +38,7 @@ mod savings;
 pub(crate) mod scalers;
 mod scope;
 mod seals;
+mod secrets;
 pub mod server;
 mod sessions;
 mod shares;

@@ -398,6 +398,7 @@ fn start_work(
     sealed::start(&federation.seals, catalog);
     built_in::start(federation);
     composer::start(federation, &parts.store, defaults(config));
+    krake_node_objects::secrets::keeper::start(federation);
     let of_gateway = config.gateway.as_ref().and_then(|it| it.acme_resolver);
     if let Some(server) = config.node.resolver.or(of_gateway) {
         federation.traffic.lookup.server.get_or_init(|| server);

@@ -12,6 +12,7 @@ use krake_node_catalog::kinds::spec_of;
 use krake_node_catalog::records;
 use krake_node_objects::access::Caller;
 use krake_node_objects::admission::rbac::reading_secrets;
+use krake_node_objects::secrets::store::decrypt;
 use krake_node_objects::store::history::history_of;
 use krake_spec::expose::for_earlier;
 use krake_workload::history::{History, Revision, digest_of, overrides_digest};
@@ -131,25 +132,35 @@ pub(super) async fn list(
         failed.extend(history.revisions.last().map(|newest| newest.number));
     }
     failed.retain(|number| ready != Some(*number));
-    let revisions = history.revisions.iter().map(|revision| {
+    let mut wholes = Vec::from_iter(history.revisions.iter().map(|revision| {
         let manifests = history.manifests(revision, &spec.source.manifests);
-        let expose = for_earlier(&spec, manifests.as_deref().unwrap_or(&[]), &revision.expose);
-        let mut whole = json!({"kind": "Application",
-            "spec": {"source": {"manifests": manifests}, "overrides": revision.overrides}});
-        if let Some(keys) = &keys {
-            whole = keys.opened(whole);
-        }
-        let hidden = hides.then(|| secrets::hide(&whole)).flatten();
-        let mut shown = json!(revision);
-        shown["hidden"] = hidden.is_some().into();
-        shown["lastReady"] = (ready == Some(revision.number)).into();
-        shown["failed"] = failed.contains(&revision.number).into();
-        let mut whole = hidden.unwrap_or(whole);
-        shown["manifests"] = whole["spec"]["source"]["manifests"].take();
-        shown["overrides"] = whole["spec"]["overrides"].take();
-        shown["expose"] = json!(expose);
-        shown
-    });
+        json!({"kind": "Application", "metadata": {"namespace": app.namespace, "name": app.name},
+            "spec": {"source": {"manifests": manifests}, "overrides": revision.overrides}})
+    }));
+    if !hides {
+        // The list is useful without the values, and admission refuses an undo with encrypted ones.
+        decrypt(&shared.parts.federation, &mut wholes).await;
+    }
+    let revisions = history
+        .revisions
+        .iter()
+        .zip(wholes)
+        .map(|(revision, mut whole)| {
+            let expose = for_earlier(&spec, whole.manifests(), &revision.expose);
+            if let Some(keys) = &keys {
+                whole = keys.opened(whole);
+            }
+            let hidden = hides.then(|| secrets::hide(&whole)).flatten();
+            let mut shown = json!(revision);
+            shown["hidden"] = hidden.is_some().into();
+            shown["lastReady"] = (ready == Some(revision.number)).into();
+            shown["failed"] = failed.contains(&revision.number).into();
+            let mut whole = hidden.unwrap_or(whole);
+            shown["manifests"] = whole["spec"]["source"]["manifests"].take();
+            shown["overrides"] = whole["spec"]["overrides"].take();
+            shown["expose"] = json!(expose);
+            shown
+        });
     Ok(Json(json!({"revisions": revisions.collect::<Vec<_>>()})))
 }
 

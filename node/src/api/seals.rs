@@ -11,7 +11,7 @@ use futures::future::join_all;
 use http::StatusCode;
 use krake_consensus::Expect;
 use krake_kube_api::service::asked::Hide;
-use krake_kube_api::{ApiError, Freshness, Service};
+use krake_kube_api::{ApiError, Freshness, Service, Store};
 use krake_model::GroupId;
 use krake_model::command::Action;
 use krake_model::decision::Target;
@@ -63,13 +63,12 @@ impl Shared {
 
     /// Answers a request for objects of the catalog.
     pub(super) async fn handle(&self, admitted: &Admitted, mut request: Request) -> Response {
-        let service = &self.parts.service;
         if let Some(asked) = &admitted.asked {
             super::jobs::hide_internals(asked, &mut request);
         }
         let (Some(mut store), Some(asked)) = (self.sealed_store(admitted), admitted.asked.clone())
         else {
-            return service.handle(request).await;
+            return self.handle_secrets(admitted, request).await;
         };
         let media = request.headers().get(http::header::CONTENT_TYPE);
         if asked.verb == "patch"
@@ -91,15 +90,20 @@ impl Shared {
             Some(hidden.unwrap_or(shown))
         };
         request.extensions_mut().insert(Hide(Arc::new(show)));
-        let service = Arc::new(Service {
+        self.service_of(Arc::new(store)).handle(request).await
+    }
+
+    /// The API over the store of one request.
+    pub(super) fn service_of(&self, store: Arc<dyn Store>) -> Arc<Service> {
+        let service = &self.parts.service;
+        Arc::new(Service {
             registry: Arc::clone(&service.registry),
-            store: Arc::new(store),
+            store,
             admission: Arc::clone(&service.admission),
             version: Value::Null,
             field_validation: service.field_validation,
             waiting: service.waiting.clone(),
-        });
-        service.handle(request).await
+        })
     }
 }
 

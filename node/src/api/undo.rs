@@ -20,6 +20,7 @@ use krake_answers::revisions::{Revisions, Undo};
 use krake_kube_api::service::failure;
 use krake_kube_api::{ApiError, Freshness, Store};
 use krake_node_catalog::kinds::{self, GROUP, VERSION};
+use krake_node_objects::secrets::store::decrypt;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -82,7 +83,11 @@ pub(super) async fn undo(
     let (sealed, kind) = (shared.sealed_store(&admitted), kinds::application());
     let store = (sealed.as_ref()).map_or(&*shared.parts.service.store, |own| own as &dyn Store);
     let app = store.get(&kind, Some(&namespace), &name, Freshness::Latest);
-    let app = app.await.map_err(unread)?;
+    let mut app = [Arc::unwrap_or_clone(app.await.map_err(unread)?)];
+    if let Some((_, error)) = decrypt(&shared.parts.federation, &mut app).await.pop() {
+        return Err(error.into());
+    }
+    let [app] = app;
     // A revision that has come back has a new number. The client that repeats its request must
     // learn that the application has changed, not that the revision is missing.
     if let Some(expected) = &wanted.metadata

@@ -28,6 +28,7 @@
 //! - `closed-since`, in the meta group: namespaces and sites that were created before it are open.
 //! - `seals/NAMESPACE`, in the meta group, and `wholes/…`: what the holders of a sealed namespace
 //!   have signed. Its roles and bindings are in the shard of its plain objects.
+//! - `keys/NAMESPACE/NAME`: the key of an application's Secrets, wrapped for its holders.
 //! - `savings/…`: the history of energy, carbon and cost.
 
 pub use krake_model::assignment::{
@@ -43,6 +44,7 @@ use krake_model::metric::PlacementDefaultsSpec;
 use krake_model::several::{Bundle, Coordination, SlotNumber, SlotRecord};
 use krake_model::{AppKey, DecisionRecord, GroupId, Member, Revision, Timestamp, plain};
 use krake_savings::Day;
+use krake_seal::keyring::Keyring;
 use krake_seal::signed::Signed;
 use krake_traffic::proofs::Proof;
 use krake_workload::history::History;
@@ -148,6 +150,8 @@ pub const SAVINGS_DAYS: &str = "savings/days/";
 pub const SAVINGS_RUNS: &str = "savings/runs/";
 /// Prefix of the watts of sites that have set any, followed by the site's name.
 pub const SAVINGS_WATTS: &str = "savings/watts/";
+/// Prefix of the keys of applications' Secrets.
+pub const KEYS: &str = "keys/";
 /// Prefix of the seals of namespaces.
 pub const SEALS: &str = "seals/";
 /// Prefix of the wholes of sealed applications.
@@ -189,6 +193,11 @@ pub fn purge_key(group: GroupId) -> Key<bool> {
 /// Key of the seal of a namespace.
 pub fn seal_key(namespace: &str) -> Key<Signed> {
     Key::new(Home::META, format!("{SEALS}{namespace}"))
+}
+
+/// Key of the keyring of an application.
+pub fn keyring_key(app: &AppKey) -> Key<Keyring> {
+    of_app(KEYS, app, "")
 }
 
 /// Key of the whole of a sealed application.

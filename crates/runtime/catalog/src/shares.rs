@@ -26,13 +26,14 @@ const MANAGERS_MAX: usize = 16;
 /// The namespaces that a finding names.
 const NAMED_MAX: usize = 3;
 /// The records of a shard whose keys go on with a namespace, beside plain objects.
-const IN_SHARDS: [&str; 14] = [
+const IN_SHARDS: [&str; 15] = [
     "applications",
     "assign",
     "bundles",
     "coordination",
     "copies",
     "events",
+    "keys",
     "placements",
     "removed",
     "revisions",

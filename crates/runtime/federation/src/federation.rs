@@ -1,6 +1,7 @@
 //! The federation as this node sees it, for decisions and for display.
 
 mod committed;
+mod keyrings;
 mod liveness;
 pub mod metrics;
 mod moment;
@@ -25,6 +26,7 @@ use parking_lot::Mutex;
 use self::committed::Committed;
 use self::metrics::Judged;
 
+pub use self::keyrings::{key_owner, no_holder};
 pub use self::liveness::liveness;
 pub use self::moment::Moment;
 

@@ -95,6 +95,9 @@ pub enum Request {
     AskClosing,
     /// To a site: does it keep namespaces apart? The answer is [`Reply::Tenancy`].
     CheckTenancy,
+    /// To a holder of an application's key: the JSON of what to encrypt or decrypt. The answer is
+    /// [`Reply::Secrets`].
+    Secrets(Vec<u8>),
 }
 
 /// A reply between members.
@@ -165,6 +168,8 @@ pub enum Reply {
     Closing(Vec<u8>),
     /// Problems, each with what to do, and what is known of each cluster's NetworkPolicies.
     Tenancy(Vec<(String, String)>, Vec<(String, String)>),
+    /// The JSON of the encrypted or decrypted objects.
+    Secrets(Vec<u8>),
 }
 
 /// A request for capacity at a site.

@@ -235,6 +235,7 @@ impl Checks {
                 write.refuse(labels::faults(write.before(), write.object, is_of_job))?;
                 let composed = plain::application(self.catalog(), write.old, write.object);
                 write.refuse(composed.err())?;
+                write.refuse(contents::new_encrypted(write.before(), write.object))?;
                 rules.check(Application, write.old, write.object)
             }
             Plain | Custom => plain::schema(self.catalog(), write),

@@ -555,8 +555,9 @@ impl CatalogStore {
         self.put_with(writer, object, replaces, None).await
     }
 
-    /// The same, in a sealed namespace with the group and the write of the object's whole.
-    async fn put_with(
+    /// The same, together with the write of a sealed object's whole, or with the check of the
+    /// keyring that has encrypted it. `whole` has that operation and its group.
+    pub(crate) async fn put_with(
         &self,
         (kind, writer): (&Kind, Writer),
         mut object: Value,
@@ -639,7 +640,7 @@ impl CatalogStore {
                 }
                 // Another write has moved the fence, which has ended this claim.
                 (Err(ProposeError::Conflict { key: failed, .. }), _)
-                    if failed != key && !failed.starts_with(records::WHOLES) => {}
+                    if failed != key && !is_of_keys(&failed) => {}
                 (Err(error), None) => break error,
                 (Err(error), Some(permit)) => {
                     self.quotas.end(group, permit.fence).await;
@@ -648,9 +649,7 @@ impl CatalogStore {
             }
         };
         Err(match (error, replaces) {
-            (ProposeError::Conflict { key: failed, .. }, _)
-                if failed.starts_with(records::WHOLES) =>
-            {
+            (ProposeError::Conflict { key: failed, .. }, _) if is_of_keys(&failed) => {
                 sealed::overtaken()
             }
             (ProposeError::Conflict { .. }, None) => {
@@ -681,6 +680,10 @@ impl CatalogStore {
             .written(catalog, key, bytes, group, revision, &object);
         object
     }
+}
+
+fn is_of_keys(key: &str) -> bool {
+    key.starts_with(records::WHOLES) || key.starts_with(records::KEYS)
 }
 
 /// The range of keys that contains the requested objects.

@@ -13,7 +13,7 @@ use krake_consensus::{Batch, Change};
 use krake_model::{AppKey, GroupId};
 use krake_node_catalog::controller::{self, ALL, Queue, Reconciler, Requeue};
 use krake_node_catalog::level;
-use krake_node_catalog::records::{self, APPLICATIONS, ASSIGN, WHOLES};
+use krake_node_catalog::records::{self, APPLICATIONS, ASSIGN, KEYS, WHOLES};
 use krake_node_federation::federation::Federation;
 use krake_seal::seal::Seal;
 use krake_seal::signed::Purpose;
@@ -63,6 +63,8 @@ struct Changed {
     all: bool,
     meta: bool,
     apps: BTreeSet<AppKey>,
+    /// Those whose encrypted values may name other Services, although their generation is the same.
+    noted: BTreeSet<AppKey>,
 }
 
 /// The gateways that the holders of each sealed namespace have signed for it.
@@ -150,7 +152,8 @@ fn update(
     let (mut namespaces, mut partners) = (BTreeSet::new(), BTreeSet::new());
     for key in changed.apps {
         let known = directory.get(&key).cloned();
-        let app = federation.application(&key, |one| read(federation, &key, one, known.as_deref()));
+        let valid = known.as_deref().filter(|_| !changed.noted.contains(&key));
+        let app = federation.application(&key, |one| read(federation, &key, one, valid));
         if directory.set(&key, app) {
             partners.extend(known.iter().flat_map(|known| known.partners()).cloned());
             namespaces.insert(key.namespace);
@@ -186,6 +189,7 @@ impl Reconciler for Router {
     const PREFIXES: &[&str] = &[
         APPLICATIONS,
         ASSIGN,
+        KEYS,
         WHOLES,
         records::GATEWAYS,
         records::CLAIMS,
@@ -208,7 +212,10 @@ impl Reconciler for Router {
         let mut changed = self.changed.lock();
         changed.meta |= batch.group == GroupId::META;
         for Change { key, .. } in &*batch.changes {
-            if [APPLICATIONS, ASSIGN, WHOLES]
+            if key.starts_with(KEYS) {
+                changed.noted.extend(records::app_of_key(key));
+            }
+            if [APPLICATIONS, ASSIGN, KEYS, WHOLES]
                 .iter()
                 .any(|one| key.starts_with(one))
             {

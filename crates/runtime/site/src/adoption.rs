@@ -360,7 +360,16 @@ impl Adoptions {
     /// The plain objects of a namespace, by their keys.
     fn plain_objects(&self, namespace: &str) -> anyhow::Result<BTreeMap<String, Value>> {
         let group = frozen::group(self.catalog(), namespace);
-        self.stored(group, records::OBJECTS, namespace)
+        let mut objects = self.stored(group, records::OBJECTS, namespace)?;
+        let app = krake_model::plain::app_of(namespace);
+        for object in objects.values_mut() {
+            let object = std::slice::from_mut(object);
+            anyhow::ensure!(
+                crate::agent::secrets::decrypt(&self.federation, &app, object),
+                "the Secrets of {namespace} are encrypted, and this site does not have their key"
+            );
+        }
+        Ok(objects)
     }
 
     /// The Roles or bindings of a namespace, by their keys.

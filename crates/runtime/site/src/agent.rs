@@ -16,6 +16,7 @@ mod movers;
 mod origins;
 mod outbox;
 mod power;
+pub(crate) mod secrets;
 mod storage;
 mod tenancy;
 #[cfg(test)]

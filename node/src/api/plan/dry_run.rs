@@ -13,6 +13,8 @@ use krake_node_catalog::kinds::{self, GROUP};
 use krake_node_objects::access::Caller;
 use krake_node_objects::admission::rbac::reading_secrets;
 use krake_node_objects::admission::{Mode, Write};
+use krake_node_objects::secrets::store::{decrypt, encrypt};
+use krake_seal::encryption::has_encrypted;
 use krake_spec::validate;
 use krake_workload::machines::is_machine;
 use krake_workload::{list, secrets, title};
@@ -99,8 +101,12 @@ pub(super) async fn admitted(
             why,
         ));
     }
-    let opened = keys.zip(stored.clone()).map(|(keys, one)| keys.opened(one));
-    let old = opened.as_ref().or(stored.as_ref());
+    let mut opened = stored.clone();
+    match keys {
+        Some(keys) => opened = opened.map(|stored| keys.opened(stored)),
+        None => drop(decrypt(&parts.federation, opened.as_mut_slice()).await),
+    }
+    let old = opened.as_ref();
     let checked = async {
         let object = well_formed(&parts.service, &app, object).await?;
         let mut object = krake_plain::compose::as_written(&object, old).into_owned();
@@ -134,6 +140,11 @@ pub(super) async fn admitted(
         let unsealed = || ApiError::bad_request("its secret values could not be sealed");
         match keys {
             Some(keys) => keys.sealed(object).ok_or_else(unsealed),
+            // The plan compares the digests of its manifests with the stored ones.
+            None if stored.as_ref().is_some_and(has_encrypted) && !hides => {
+                let encrypted = encrypt(&parts.federation, &object).await?;
+                Ok(encrypted.map_or(object, |(encrypted, _)| encrypted))
+            }
             None => Ok(object),
         }
     };

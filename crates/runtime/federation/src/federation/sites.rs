@@ -25,7 +25,7 @@ use super::traffic;
 pub struct CommittedSite {
     pub(super) name: String,
     pub(super) node: NodeId,
-    labels: BTreeMap<String, String>,
+    pub(super) labels: BTreeMap<String, String>,
     pub(super) cordoned: bool,
     pub(super) draining: bool,
     pub(super) leaving: bool,

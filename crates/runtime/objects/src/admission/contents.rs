@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use krake_kube_api::Cause;
 use krake_node_catalog::kinds::plain::SERVED;
+use krake_seal::encryption::encrypted_parts;
 use krake_spec::ERRORS_MAX;
 use krake_workload::possible::Content;
 use krake_workload::{offers, reserved, secrets, title};
@@ -80,6 +81,18 @@ pub(crate) fn new_faults(old: &Value, new: &Value) -> Vec<Cause> {
 /// The same for values that no cluster accepts. A plain object has passed these checks already.
 pub(crate) fn new_invalid_values(old: &Value, new: &Value) -> Vec<Cause> {
     added(old, new, invalid_values)
+}
+
+/// The fault of an Application with encrypted parts that `old` does not have. Only a node writes
+/// them, because their notes can give a manifest any digest.
+pub(crate) fn new_encrypted(old: &Value, new: &Value) -> Option<Cause> {
+    let mut parts = encrypted_parts(new);
+    let part = parts.find(|part| encrypted_parts(old).all(|known| known != *part))?;
+    let why = format!(
+        "{:.300} has encrypted values, as a node shows them while no site with their key answers: apply your own files, or read the application again",
+        title(part)
+    );
+    Some(Cause::new("spec", why))
 }
 
 fn added(old: &Value, new: &Value, faults: fn(&Value) -> BTreeMap<String, Cause>) -> Vec<Cause> {

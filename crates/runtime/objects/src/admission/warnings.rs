@@ -42,6 +42,7 @@ impl Checks {
                 warnings = of_write(old, object);
                 if old.is_none_or(|old| old["spec"] != object["spec"]) {
                     of_spec = self.about_sites(old, object).await;
+                    of_spec.extend(crate::secrets::warnings(federation, old, object));
                     let before = old.map_or(&[][..], |old| old.manifests());
                     let known = |job: &Value| before.iter().find(|one| title(one) == title(job));
                     let jobs = object.manifests().iter();

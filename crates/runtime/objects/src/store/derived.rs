@@ -11,7 +11,9 @@ use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::kinds::plain::SERVED;
 use krake_node_catalog::records;
 use krake_plain::derived;
+use krake_workload::encrypted::is_encrypted;
 use krake_workload::jobs::Progress;
+use krake_workload::title;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -87,6 +89,12 @@ pub(crate) fn admitted(
 
 /// A manifest as an object. `None` if it is invalid: typed clients could not read a list with it.
 fn object(kind: &Kind, manifest: &Value, application: &Value, from: &DerivedFrom) -> Option<Value> {
+    if is_encrypted(manifest) {
+        let mut object = manifest.clone();
+        drop_nulls(&mut object);
+        derived::adopt(&mut object, application);
+        return Some(object);
+    }
     let mut object = admitted(kind, manifest, application).ok()?;
     if let Some(status) = derived::ready_status(&object).filter(|_| from.is_ready()) {
         object["status"] = status;
@@ -95,6 +103,29 @@ fn object(kind: &Kind, manifest: &Value, application: &Value, from: &DerivedFrom
         object["status"] = derived::job_status(&object, progress);
     }
     Some(object)
+}
+
+/// Checks and completes a Secret of an Application once its values are decrypted. It is null if it
+/// is invalid. Any other object stays as it is.
+pub(crate) fn completed(object: Value) -> Value {
+    let (mut metadata, owner) = (
+        object["metadata"].clone(),
+        &object["metadata"]["ownerReferences"][0],
+    );
+    let is_derived =
+        object.view().uid() == derived::uid(&format!("{}/{}", owner["uid"], title(&object)));
+    let Some(kind) = SERVED
+        .iter()
+        .find(|kind| is_derived && object["kind"] == kind.kind)
+    else {
+        return object;
+    };
+    (metadata["name"], metadata["uid"]) = (owner["name"].clone(), owner["uid"].clone());
+    let completed = admitted(kind, &object, &serde_json::json!({"metadata": metadata}));
+    completed.map_or(Value::Null, |mut completed| {
+        completed["metadata"]["resourceVersion"] = metadata["resourceVersion"].take();
+        completed
+    })
 }
 
 /// One object of an Application, with the revision of that.

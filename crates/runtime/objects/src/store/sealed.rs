@@ -28,7 +28,7 @@ use super::{CatalogStore, Writer, account, derived, names, read_error, write_err
 
 pub(super) const APPLICATIONS: &str = "applications";
 /// The reason of a write that another holder has preceded.
-pub(super) const OVERTAKEN: &str = "Overtaken";
+pub(crate) const OVERTAKEN: &str = "Overtaken";
 /// The most objects of a whole. Each write has all their tags.
 const OBJECTS_MAX: usize = 2000;
 
@@ -501,6 +501,6 @@ impl Store for SealedStore {
 }
 
 pub(super) fn overtaken() -> ApiError {
-    let text = "another holder writes in this sealed namespace at the same time; try again";
+    let text = "another holder of its key writes at the same time; try again";
     ApiError::new(409, OVERTAKEN, text)
 }

@@ -292,6 +292,7 @@ impl Capacity {
         needs: Resources,
     ) -> Result<Workload, BackendError> {
         let described = needs_of(&manifests).unwrap_or_default().resources;
+        let manifests = super::secrets::for_trial(&self.context.federation, &app, manifests)?;
         Ok(Workload {
             at_once: Some(needs).filter(|needs| !described.fits(needs)),
             exclusive: self.is_exclusive(&app).then_some(0),

@@ -168,10 +168,12 @@ impl Copies {
                 Order::Leave => pauses.extend(self.leave(app, uid)),
                 Order::Refuse(assignment, why) => {
                     self.tell_unread(&assignment, why).await;
-                    // A signature may arrive without a new assignment.
-                    let holding = self.context.federation.seals.get(&app.namespace);
-                    pauses
-                        .extend(holding.map(|_| self.context.queue.backoff(app).max(FAILED_PAUSE)));
+                    // A signature or a key may arrive without a new assignment.
+                    let federation = &self.context.federation;
+                    let may_arrive = federation.seals.get(&app.namespace).is_some()
+                        || federation.keyring(app).is_some();
+                    let pause = || self.context.queue.backoff(app).max(FAILED_PAUSE);
+                    pauses.extend(may_arrive.then(pause));
                 }
                 Order::Wait => {}
             }
@@ -214,6 +216,7 @@ impl Copies {
         self.holder
             .unseal(app, &read, &mut orders, &mut duties)
             .await?;
+        super::secrets::decrypt_orders(&self.context.federation, app, &mut orders)?;
         Ok((orders, duties))
     }
 

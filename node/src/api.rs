@@ -32,6 +32,7 @@ mod problems;
 mod prometheus;
 pub(crate) mod public;
 mod reachability;
+mod recovery_key;
 mod request_metrics;
 mod revisions;
 mod savings;
@@ -67,6 +68,7 @@ use axum::routing::{MethodRouter, delete, get, post};
 use axum::{Extension, Router, middleware};
 use http::StatusCode;
 use krake_access::identity::ENTRANCE_PATH;
+use krake_answers::recovery;
 use krake_consensus::Host;
 use krake_kube_api::{ApiError, MemoryStore, Service, Waiting};
 use krake_model::NodeId;
@@ -268,6 +270,12 @@ fn guarded_routes(way: Way) -> Routes {
         (seals::CHECK, post(seals::check)),
         (seals::RESTORED, post(seals::restored)),
         (operators::PATH, post(operators::set)),
+        (
+            recovery::PATH,
+            get(recovery_key::show).post(recovery_key::set),
+        ),
+        (recovery::USE, post(recovery_key::apply)),
+        (recovery::UNENCRYPTED, get(recovery_key::check)),
         (
             "/v1/tokens",
             get(tokens::list_tokens).post(tokens::create_token),

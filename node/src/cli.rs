@@ -15,6 +15,7 @@ use krake_metric_sources::config::SOURCE_KEYS;
 use krake_node_federation::datadir::DataDir;
 use krake_node_federation::membership::joining::token_of;
 use krake_node_site::adoption::Verb;
+use krake_seal::file::Delivered;
 use krake_setup::setup;
 use tracing_subscriber::field::MakeExt as _;
 use tracing_subscriber::fmt::format::debug_fn;
@@ -228,6 +229,11 @@ fn say_restored(restored: &Restored) {
             "for each site that is permanently lost, run here: krakectl delete site NAME --force. Until then it counts as a member, and no application is placed, moved or deleted before more than half of all members are up"
         ));
     }
+    if restored.has_encrypted_secrets {
+        say_line(
+            "at last, run krakectl recovery-key use FILE, with the key that the federation had at the time of the backup. It brings back the encrypted Secrets that no remaining site can read",
+        );
+    }
 }
 
 /// Prints all configuration keys. Those of a metric source are indented.
@@ -344,7 +350,7 @@ fn is_member(config: &Config) -> anyhow::Result<bool> {
     Ok(membership.is_some())
 }
 
-async fn init(config: &Config, once: bool) -> anyhow::Result<()> {
+async fn init(config: &Config, once: bool, recovery_file: Option<&Path>) -> anyhow::Result<()> {
     if once && is_member(config)? {
         return Ok(());
     }
@@ -352,12 +358,32 @@ async fn init(config: &Config, once: bool) -> anyhow::Result<()> {
         say(format_args!("this site left its federation at {at}"));
         return Ok(());
     }
-    let founded = crate::commands::found(config).await?;
+    // No key is given out for a federation that cannot be founded.
+    config.check_metrics(&krake_model::metric::default_definitions())?;
+    let data = &config.node.data_dir;
+    DataDir::open(data)?.require_fresh()?;
+    let key = match recovery_file {
+        // An init container or a unit runs this, and no person would fetch the key.
+        None if once => None,
+        file => Delivered::as_asked(file, Some(data))?,
+    };
+    let founded = match crate::commands::found(config, key.as_ref().map(|key| key.id)).await {
+        Ok(founded) => founded,
+        Err(error) => {
+            if let Some(key) = key
+                && DataDir::open(data).is_ok_and(|data| data.require_fresh().is_ok())
+            {
+                key.withdraw();
+            }
+            return Err(error);
+        }
+    };
     say(format_args!("federation {} created", founded.federation));
     say(format_args!(
         "admin token: {}",
         founded.token_file.display()
     ));
+    say_line(&key.map_or_else(|| krake_seal::file::NONE.to_owned(), |key| key.to_string()));
     say(format_args!("{START}"));
     Ok(())
 }
@@ -389,8 +415,13 @@ fn execute(arguments: Arguments) -> anyhow::Result<()> {
         Command::Setup(given) => {
             runtime.block_on(setup(&ThisNode, arguments.config, &given, say_line))?
         }
-        Command::Init { once, flags } => {
-            runtime.block_on(init(&load(arguments.config, &flags)?, once))?;
+        Command::Init {
+            once,
+            recovery_file,
+            flags,
+        } => {
+            let config = load(arguments.config, &flags)?;
+            runtime.block_on(init(&config, once, recovery_file.as_deref()))?;
         }
         Command::Join { token, once, flags } => {
             runtime.block_on(join(&load(arguments.config, &flags)?, &token, once))?;

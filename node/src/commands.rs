@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use krake_config::Config;
+use krake_model::NodeId;
 use krake_node_federation::membership::joining::{self, Founded, Founding, Newcomer};
 use reqwest::{ClientBuilder, RequestBuilder};
 use serde_json::Value;
@@ -89,12 +90,13 @@ fn newcomer(config: &Config) -> Newcomer {
 ///
 /// # Errors
 /// When the configuration names unknown metrics, or the data directory cannot be used.
-pub async fn found(config: &Config) -> anyhow::Result<Founded> {
+pub async fn found(config: &Config, recovery_key: Option<NodeId>) -> anyhow::Result<Founded> {
     config.check_metrics(&krake_model::metric::default_definitions())?;
     let founding = Founding {
         name: config.federation.name.clone(),
         shards: config.federation.shards,
         limit_operators: config.federation.limit_operators,
+        recovery_key,
     };
     joining::init(&newcomer(config), founding).await
 }

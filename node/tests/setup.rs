@@ -29,6 +29,14 @@ impl Machine {
     fn files(&self) -> Vec<String> {
         let entries = fs::read_dir(&self.directory).unwrap();
         let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
+        // The name of a recovery key's file has a part of its id.
+        let names = names.map(|name| {
+            if name.ends_with(".recovery") {
+                "KEY".to_owned()
+            } else {
+                name
+            }
+        });
         let mut names: Vec<String> = names.collect();
         names.sort();
         names
@@ -87,7 +95,7 @@ fn the_answers_replace_a_configuration_that_has_only_comments() {
     let line = format!("{FOUND} --operator 1984 --country no --set metrics.carbon=28.0");
     let text = machine.setup(&line).unwrap();
     assert!(text.contains("krake-node run --config"), "{text}");
-    assert_eq!(machine.files(), ["krake-data", "node.toml"]);
+    assert_eq!(machine.files(), ["KEY", "krake-data", "node.toml"]);
     let file = machine.path("node.toml");
     let config = krake_config::Config::load(Some(&file), [], &[]).unwrap();
     assert_eq!(config.site.operator, "1984");
@@ -191,7 +199,7 @@ fn a_setup_that_has_failed_leaves_no_configuration_and_can_be_repeated() {
     // A setup that was killed at that point leaves its file, too.
     fs::write(machine.path("node.toml.setup"), "site.name = 'ber").unwrap();
     machine.setup(FOUND).unwrap();
-    assert_eq!(machine.files(), ["krake-data", "node.toml"]);
+    assert_eq!(machine.files(), ["KEY", "krake-data", "node.toml"]);
 }
 
 #[test]
@@ -201,5 +209,5 @@ fn a_setup_that_was_interrupted_after_the_site_became_a_member_is_finished() {
     fs::rename(machine.path("node.toml"), machine.path("node.toml.setup")).unwrap();
     let text = machine.setup("--yes").unwrap();
     assert!(text.contains("the site oslo; finishing"), "{text}");
-    assert_eq!(machine.files(), ["krake-data", "node.toml"]);
+    assert_eq!(machine.files(), ["KEY", "krake-data", "node.toml"]);
 }

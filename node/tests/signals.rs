@@ -85,7 +85,8 @@ impl Drop for Running {
 fn a_node_reloads_its_metrics_after_a_hangup_and_stops_in_order() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
-    assert!(krake_node("init", &data).status().unwrap().success());
+    let mut init = krake_node("init", &data);
+    assert!(init.current_dir(&directory).status().unwrap().success());
     let mut node = Running::start(&data);
     node.tells_systemd("READY=1");
     assert!(data.join("api.sock").exists());

@@ -499,8 +499,8 @@ impl Starter {
         READY_WITHIN + READY_PER_SITE * self.site_count
     }
 
-    /// Runs `krake-node` for a command that ends, `init` or `join`.
-    async fn run_node(&self, site: &str, arguments: &[&str]) -> anyhow::Result<()> {
+    /// Runs `krake-node` for a command that ends, `init` or `join`. Returns its output.
+    async fn run_node(&self, site: &str, arguments: &[&str]) -> anyhow::Result<String> {
         let command = self.node_command(site, &self.directory.node_config(site))?;
         let mut command = tokio::process::Command::from(command);
         command
@@ -518,7 +518,7 @@ impl Starter {
             .await
             .with_context(|| format!("cannot start {}", self.programs.node.display()))?;
         if output.status.success() {
-            return Ok(());
+            return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
         }
         let text = String::from_utf8_lossy(&output.stderr);
         bail!("{}", text.trim().trim_start_matches("error: "))
@@ -529,9 +529,17 @@ impl Starter {
     /// # Errors
     /// When the command fails.
     pub async fn init(&self, site: &str) -> anyhow::Result<()> {
-        self.run_node(site, &["init"])
-            .await
-            .with_context(|| format!("{site} cannot create the federation"))
+        const FLAG: &str = "--recovery-file";
+        let failed = || format!("{site} cannot create the federation");
+        let key = format!("{FLAG}={}", self.directory.recovery_key_file().display());
+        // The test of upgrades founds with the last release, which has no recovery key.
+        let help = self.run_node(site, &["init", "--help"]).await;
+        let arguments: &[&str] = match help.with_context(failed)?.contains(FLAG) {
+            true => &["init", &key],
+            false => &["init"],
+        };
+        self.run_node(site, arguments).await.with_context(failed)?;
+        Ok(())
     }
 
     /// Joins the federation with an invitation from `founder`.
@@ -549,7 +557,7 @@ impl Starter {
             tried += 1;
             match self.run_node(site, &["join", &argument]).await {
                 Err(error) if tried < JOIN_TRIES && error.to_string().contains("krake::busy") => {}
-                result => break result,
+                result => break result.map(drop),
             }
         };
         // The invitation is only valid once.

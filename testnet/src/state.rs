@@ -432,6 +432,11 @@ impl Directory {
         self.site(site).join("meters.json")
     }
 
+    /// The recovery key of the federation, which belongs to no site.
+    pub fn recovery_key_file(&self) -> PathBuf {
+        self.path.join("recovery.key")
+    }
+
     /// The day that is played.
     pub fn day(&self) -> PathBuf {
         self.path.join("day.json")

@@ -296,6 +296,13 @@ impl Testnet {
         &self.up.dir
     }
 
+    /// The file with the federation's recovery key. For a stored federation of an older release,
+    /// `upgrade finish` writes it.
+    pub fn recovery_key_file(&self) -> PathBuf {
+        let directory = krake_testnet::state::Directory::new(self.directory());
+        directory.expect("an absolute path").recovery_key_file()
+    }
+
     /// The link to the dashboard that `up` has printed.
     pub fn dashboard(&self) -> Option<&str> {
         self.up.dashboard.as_deref()
@@ -393,6 +400,7 @@ impl Testnet {
             .arg("--token-file")
             .arg(&self.sites()[0].token_file)
             .args(arguments)
+            .env("KRAKE_RECOVERY_FILE", self.recovery_key_file())
             .output()
             .expect("krakectl can be started")
     }

@@ -109,7 +109,8 @@ impl Site {
     }
 
     fn run(&self) -> Server {
-        succeeded(&self.node(&["init"]));
+        let key = format!("--recovery-file={}", self.path("recovery").display());
+        succeeded(&self.node(&["init", &key]));
         let node = Server::start(&mut self.command(&["run"]), self.path("node.log"));
         until("the node's API", || self.text("/readyz").is_some());
         node

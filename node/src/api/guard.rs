@@ -214,7 +214,7 @@ fn is_for_apps(asked: Option<&Asked>) -> bool {
 fn is_notable(Wanted { verb, resource, .. }: &Wanted) -> bool {
     [backup::PATH, krake_catalog_client::protocol::PATH].contains(&resource.as_str())
         || verb == "post"
-            && ["/v1/consensus/", "/v1/upgrade/"]
+            && ["/v1/consensus/", "/v1/upgrade/", "/v1/recovery-key/"]
                 .iter()
                 .any(|path| resource.starts_with(path))
 }

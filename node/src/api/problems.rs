@@ -102,6 +102,10 @@ const PAGES: &[(&str, &str)] = &[
         "A request to join is not signed by the node that sent it.",
     ),
     (
+        "recovery-key",
+        "The federation has another recovery key than the one that the request replaces. krakectl recovery-key shows its id.",
+    ),
+    (
         "seal",
         "The namespace cannot be sealed, or its seal cannot be changed in this way. Nothing was changed, and the detail says why. krakectl seal NAMESPACE shows its holders and tokens.",
     ),

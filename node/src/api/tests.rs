@@ -8,6 +8,7 @@ mod operators;
 mod owners;
 mod plain;
 mod plans;
+mod recovery_key;
 mod requests;
 mod rights;
 mod shares;

@@ -36,7 +36,14 @@ pub(super) enum Command {
     /// Each question has a flag. If the command fails or is interrupted, run it again.
     Setup(Box<SetupArguments>),
     /// Create a new federation with this site as its first member
+    ///
+    /// It writes the federation's recovery key to a new file in the current directory, or else
+    /// prints it on the terminal. Keep that key offline. Without one, no Secrets are encrypted.
     Init {
+        /// Write the recovery key to this file, or print it for `-`. With --once, there is no key
+        /// without this flag
+        #[arg(long, value_name = "FILE")]
+        recovery_file: Option<PathBuf>,
         /// Do nothing if the data directory belongs to a federation, or has left one
         #[arg(long)]
         once: bool,

@@ -28,6 +28,8 @@ use super::backup::{Summary, genesis_of, read_whole, record, summary};
 const REPLICAS_SKIPPED: u64 = 1000;
 /// Operations in one command, well below the limit.
 const OPERATIONS: usize = 100;
+/// The prefix of the wrapped keys of encrypted Secrets.
+const KEYS: &str = "keys/";
 
 /// The result of [`restore`], for its user.
 #[derive(Debug)]
@@ -38,6 +40,8 @@ pub struct Restored {
     pub incarnation: u32,
     /// The sites whose nodes have to run `krake-node rejoin`.
     pub others: Vec<String>,
+    /// Whether the catalog has Secrets that may need the recovery key.
+    pub has_encrypted_secrets: bool,
 }
 
 /// Reads all files. Returns the newest state of each group, and the bytes of all files together.
@@ -121,6 +125,7 @@ pub async fn restore(config: &Config, paths: &[PathBuf]) -> anyhow::Result<Resto
     if let Some(before) = replaced {
         changed.extend(taken_over(&backup, before.node, own.node)?);
     }
+    let has_encrypted_secrets = (backup.groups()).any(|group| !backup.list(group, KEYS).is_empty());
     let begun = now();
     for group in backup.groups() {
         let gaps = put(records::RESTORED, gaps(&backup, group, begun)?, Expect::Any);
@@ -157,6 +162,7 @@ pub async fn restore(config: &Config, paths: &[PathBuf]) -> anyhow::Result<Resto
         summary,
         incarnation,
         others: others.into_iter().map(|member| member.site.name).collect(),
+        has_encrypted_secrets,
     })
 }
 

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use krake_config::Config;
-use krake_model::FederationId;
+use krake_model::{FederationId, NodeId};
 use krake_node_federation::datadir::DataDir;
 use krake_node_federation::membership::{joining, ports};
 use krake_setup::Port;
@@ -24,8 +24,12 @@ impl krake_setup::Node for ThisNode {
         Ok(DataDir::open(data_directory)?.require_fresh()?)
     }
 
-    async fn found(&self, config: &Config) -> anyhow::Result<PathBuf> {
-        Ok(super::found(config).await?.token_file)
+    async fn found(
+        &self,
+        config: &Config,
+        recovery_key: Option<NodeId>,
+    ) -> anyhow::Result<PathBuf> {
+        Ok(super::found(config, recovery_key).await?.token_file)
     }
 
     async fn try_ports(&self, token: &str, ports: &[Port]) -> anyhow::Result<(String, Vec<bool>)> {

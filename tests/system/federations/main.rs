@@ -45,6 +45,7 @@ mod python_krake;
 mod queues;
 mod real_names;
 mod recovery;
+mod recovery_key;
 mod restart;
 mod restarts;
 mod restricted;

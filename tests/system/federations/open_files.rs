@@ -40,7 +40,7 @@ impl Node {
                 .args(["--peers.listen", &format!("[\"127.0.0.1:{}\"]", ports[1])]);
         };
         let mut init = Command::new(program("krake-node"));
-        with_flags(init.arg("init"));
+        with_flags(init.current_dir(&directory).arg("init"));
         succeeded(&run_within(&mut init, SOON));
         let mut run = Command::new("sh");
         run.args(["-c", &format!("ulimit {ulimit} && exec \"$0\" \"$@\"")]);

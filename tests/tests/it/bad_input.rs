@@ -153,6 +153,7 @@ impl Trial {
         }
         let mut program = Command::new(program("krake-node"));
         program
+            .current_dir(self.path(""))
             .env("KRAKE_NODE_CONFIG", NO_FILE)
             .args(command)
             .arg("--node.data_dir")

@@ -206,6 +206,7 @@ fn basic() -> Vec<Rule> {
         paths("post", &["/v1/manifests", "/v1/session/tickets"]),
         // These have only the applications that the user may list.
         paths("get", &["/v1/report", "/v1/report/sites/*", "/v1/sites/*"]),
+        paths("get", &["/v1/checks/secrets"]),
         // Each application of a plan or a simulation is checked by itself.
         paths("post", &["/v1/plan", "/v1/simulate"]),
     ];

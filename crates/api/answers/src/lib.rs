@@ -10,6 +10,7 @@ pub mod doctor;
 pub mod effects;
 pub mod failures;
 pub mod health;
+pub mod recovery;
 pub mod revisions;
 pub mod stakes;
 pub mod status;

@@ -9,8 +9,10 @@
 //! - [`custody`]: which holder has the newest data of an application
 //! - [`recovery`]: what a holder that has lost its files, or a restored catalog, needs
 //! - [`token`]: the texts that users keep
+//! - [`mod@file`]: the files with recovery keys
 
 pub mod custody;
+pub mod file;
 pub mod keys;
 pub mod recovery;
 pub mod seal;

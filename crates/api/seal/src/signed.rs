@@ -44,6 +44,11 @@ impl Purpose {
     }
 }
 
+/// Whether only the owner of a private key can open what is wrapped for this id.
+pub fn is_public_key(id: &NodeId) -> bool {
+    ed25519_dalek::VerifyingKey::from_bytes(id.as_bytes()).is_ok_and(|key| !key.is_weak())
+}
+
 /// The private key of a node, or a recovery key.
 pub struct Signer(pub(crate) SigningKey);
 

@@ -25,9 +25,13 @@ pub fn recovery_text(seed: &[u8; 32]) -> String {
 
 /// Finds the recovery key in a file, whatever else it has. The zeros of UTF-16 do not count.
 pub fn recovery_key(file: &[u8]) -> Option<Signer> {
+    recovery_seed(file).as_ref().map(Signer::new)
+}
+
+pub(crate) fn recovery_seed(file: &[u8]) -> Option<[u8; 32]> {
     let bytes = Vec::from_iter(file.iter().copied().filter(|byte| *byte != 0));
     let (text, mut seed) = (String::from_utf8_lossy(&bytes), [0; 32]);
     let digits = text.split_once(RECOVERY)?.1.get(..2 * seed.len())?;
     hex::decode_to_slice(digits, &mut seed).ok()?;
-    Some(Signer::new(&seed))
+    Some(seed)
 }

@@ -221,6 +221,11 @@ pub enum Command {
     /// Limit the operators of sites to their own site, or end that
     #[command(subcommand)]
     Operators(OperatorsCommand),
+    /// Show, create or use the recovery key, which opens the Secrets of the whole federation
+    ///
+    /// Without this key, the federation encrypts no Secrets. Keep it offline. Without a subcommand,
+    /// this shows whether there is one, and its public id. Only administrators may use it.
+    RecoveryKey(super::recovery_key::RecoveryKeyArgs),
     /// Complete a rolling upgrade of the nodes
     #[command(subcommand)]
     Upgrade(UpgradeCommand),

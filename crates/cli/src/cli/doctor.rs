@@ -10,6 +10,7 @@ use krake_answers::doctor::{
 };
 use krake_answers::failures::{last_failure, pods_query};
 use krake_answers::health::{self, View};
+use krake_answers::recovery::UNENCRYPTED;
 use krake_answers::transfers::facts;
 use krake_model::Viewed as _;
 use serde::Deserialize;
@@ -39,7 +40,9 @@ pub async fn run(session: &Session, arguments: &TableOutput) -> Outcome {
         mut warnings,
         mut notes,
     } = checks(session).await?;
-    findings.extend(checked);
+    let of_secrets = check_secrets(session).await?;
+    findings.extend(checked.into_iter().chain(of_secrets.findings));
+    notes.extend(of_secrets.notes);
     let sites = local(session, SITES).await?;
     let apps = applications(session, &sites).await?;
     findings.extend(sites.iter().filter_map(|site| of_drained(site, &apps)));
@@ -101,6 +104,16 @@ async fn checks(session: &Session) -> Outcome<Checks> {
             )],
             ..Checks::default()
         }),
+        Err(ClientError::Refused(_)) => Ok(Checks::default()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// What the node says about Secrets that are not encrypted, in the user's namespaces.
+async fn check_secrets(session: &Session) -> Outcome<Checks> {
+    let request = Request::get(format!("{UNENCRYPTED}?consistency=local")).quiet();
+    match session.client.send(&request).await {
+        Ok(answer) => Ok(answer.json()?),
         Err(ClientError::Refused(_)) => Ok(Checks::default()),
         Err(error) => Err(error.into()),
     }

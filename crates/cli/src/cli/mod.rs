@@ -29,6 +29,7 @@ mod output;
 mod pins;
 mod pods;
 mod policy;
+mod recovery_key;
 #[cfg(test)]
 mod reference;
 mod releases;
@@ -229,7 +230,10 @@ async fn run_at_node(session: &Session, command: &Command) -> Outcome {
         Command::Start(arguments) => start::run(session, arguments).await,
         Command::Rollout(command) => rollout::run(session, command).await,
         Command::Operators(command) => operators::run(session, command).await,
-        Command::Upgrade(UpgradeCommand::Finish) => upgrade::finish(session).await,
+        Command::RecoveryKey(arguments) => recovery_key::run(session, arguments).await,
+        Command::Upgrade(UpgradeCommand::Finish { recovery_file }) => {
+            upgrade::finish(session, recovery_file.as_deref()).await
+        }
         Command::Upgrade(UpgradeCommand::Defaults) => upgrade::defaults(session).await,
         Command::Wait(arguments) => wait::run(session, arguments).await,
         Command::Namespace(command) => namespace::run(session, command).await,

@@ -3,8 +3,6 @@
 mod holders;
 mod restored;
 
-use std::io::Write as _;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -127,18 +125,8 @@ fn post(namespace: &str, rest: &str, body: &impl Serialize) -> Request {
     )
 }
 
-/// Writes a recovery key durably. A file that exists may have the only copy of another one.
 fn write_key(path: &Path, seed: &[u8; 32]) -> Outcome {
-    let write = || {
-        let mut file = std::fs::File::options()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(path)?;
-        writeln!(file, "{}", token::recovery_text(seed))?;
-        file.sync_all()
-    };
-    write().map_err(|error| {
+    krake_seal::file::write(path, seed).map_err(|error| {
         let help = match error.kind() {
             std::io::ErrorKind::AlreadyExists => "choose another name. If an interrupted run has sealed the namespace with this key, give the file to --recover",
             _ => "choose a file that you can create",
@@ -223,11 +211,8 @@ async fn found(
     let recovery = match &arguments.recover {
         None => Signer::new(&seed),
         Some(file) => {
-            let unusable =
-                |why: &dyn std::fmt::Display| invalid(format!("{}: {why}", file.display()));
-            let bytes = std::fs::read(file).map_err(|error| unusable(&error))?;
-            let why = "it has no whole recovery key, which begins with `krake-recovery-`";
-            token::recovery_key(&bytes).ok_or_else(|| unusable(&why))?
+            let unusable = |error| invalid(format!("{}: {error}", file.display()));
+            Signer::new(&krake_seal::file::read(file).map_err(unusable)?)
         }
     };
     let (mut draft, mut holders) = match lost {

@@ -1,6 +1,8 @@
 //! `upgrade`: raises the level of the federation, and gives it the defaults of a new one.
 
-use clap::Subcommand;
+use std::path::{Path, PathBuf};
+
+use clap::{Subcommand, ValueHint};
 use http::Method;
 use krake_model::member::NEWEST_LEVEL;
 use krake_model::metric::PlacementDefaultsSpec;
@@ -18,7 +20,14 @@ pub enum UpgradeCommand {
     ///
     /// This raises the level of the federation. Afterwards an older krake-node can neither start on
     /// a member's data directory nor join. It is refused while a node is old or silent.
-    Finish,
+    ///
+    /// A federation without a recovery key gets one. It is written to a new file in the current
+    /// directory, or else printed on the terminal. Keep it offline.
+    Finish {
+        /// Write the recovery key to this file, or print it for `-`
+        #[arg(long, value_name = "FILE", env = "KRAKE_RECOVERY_FILE", value_hint = ValueHint::FilePath)]
+        recovery_file: Option<PathBuf>,
+    },
     /// Let placement look ahead and move for small gains, as in a new federation
     ///
     /// This changes the PlacementDefaults: it removes their stickiness, and sets lookAheadHours and
@@ -30,8 +39,8 @@ pub enum UpgradeCommand {
 /// Runs the command.
 ///
 /// # Errors
-/// When a node is old or silent.
-pub async fn finish(session: &Session) -> Outcome {
+/// When a node is old or silent, or the recovery key cannot be created.
+pub async fn finish(session: &Session, recovery_file: Option<&Path>) -> Outcome {
     let request = Request::write(Method::POST, "/v1/upgrade/finish", "application/json", "{}");
     let answer: Value = session.client.send(&request.repeatable()).await?.json()?;
     let (level, before) = (&answer["level"], &answer["before"]);
@@ -46,7 +55,8 @@ pub async fn finish(session: &Session) -> Outcome {
         false => {
             format!("the federation has level {level} now; older nodes can no longer start or join")
         }
-    })
+    })?;
+    super::recovery_key::provide(session, recovery_file).await
 }
 
 /// Runs `upgrade defaults`.

@@ -6,6 +6,8 @@ pub mod namespaces;
 pub mod plain;
 pub mod quota;
 pub mod reflect;
+pub mod secrets;
 pub mod store;
 mod stored;
+pub mod unencrypted;
 pub mod warnings;

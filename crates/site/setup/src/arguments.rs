@@ -15,6 +15,10 @@ pub struct SetupArguments {
     /// all permissions; with no, each is limited to its site [default: only the founder's has all]
     #[arg(long, value_name = "yes|no", conflicts_with = "join")]
     pub(crate) one_organisation: Option<String>,
+    /// With --found: write the federation's recovery key to this file, or print it for `-`
+    /// [default: a new file in the current directory]
+    #[arg(long, value_name = "FILE", conflicts_with = "join")]
+    pub(crate) recovery_file: Option<PathBuf>,
     /// Whether all users of this site trust each other. With yes, their pods reach other namespaces
     /// and the site's network [default: no]
     #[arg(long, value_name = "yes|no")]

@@ -23,7 +23,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, anyhow};
 use krake_config::Config;
 use krake_config::sources::SYSTEM_FILE;
-use krake_model::FederationId;
+use krake_model::{FederationId, NodeId};
+use krake_seal::file::Delivered;
 
 pub use self::arguments::SetupArguments;
 use self::cluster::Cluster;
@@ -53,7 +54,11 @@ pub trait Node {
     fn require_fresh(&self, data_directory: &Path) -> anyhow::Result<()>;
 
     /// Founds a federation, and returns the file with its admin token.
-    fn found(&self, config: &Config) -> impl Future<Output = anyhow::Result<PathBuf>>;
+    fn found(
+        &self,
+        config: &Config,
+        recovery_key: Option<NodeId>,
+    ) -> impl Future<Output = anyhow::Result<PathBuf>>;
 
     /// Has a member try these ports from outside. Returns its site, and whether each port is open.
     fn try_ports(
@@ -128,7 +133,7 @@ pub async fn setup(
         &files,
         &machine,
         &draft,
-        &entry,
+        (&entry, given.recovery_file.as_deref()),
         cluster.as_ref(),
         say,
     )
@@ -181,7 +186,7 @@ async fn enter(
     files: &Files<'_>,
     machine: &Machine,
     draft: &Draft,
-    entry: &Entry,
+    (entry, recovery_file): (&Entry, Option<&Path>),
     cluster: Option<&Cluster>,
     say: fn(&str),
 ) -> anyhow::Result<()> {
@@ -199,17 +204,10 @@ async fn enter(
         cluster.try_kubeconfig(&kubeconfig, machine).await?;
         prepared = Some((cluster, kubeconfig));
     }
-    let _as_node = machine.act_as_node()?;
     match entry {
-        Entry::Found(name) => {
-            let token_file = node.found(&config).await?;
-            say(&format!("federation {name} created"));
-            say(&format!("admin token: {}", token_file.display()));
-            if config.federation.limit_operators == Some(true) {
-                say(LIMITED);
-            }
-        }
+        Entry::Found(name) => found(node, machine, &config, name, recovery_file, say).await?,
         Entry::Join { token, .. } => {
+            let _as_node = machine.act_as_node()?;
             say("joining …");
             let name = node.join(&config, token).await?;
             let site = &config.site.name;
@@ -217,9 +215,42 @@ async fn enter(
         }
     }
     if let Some((cluster, kubeconfig)) = prepared.filter(|_| !config.site.open) {
+        let _as_node = machine.act_as_node()?;
         let federation = node.federation(&config.node.data_dir)?;
         say("trying whether the cluster enforces NetworkPolicies …");
         say(&cluster.try_policies(&config, federation, kubeconfig).await);
+    }
+    Ok(())
+}
+
+async fn found(
+    node: &impl Node,
+    machine: &Machine,
+    config: &Config,
+    name: &str,
+    recovery_file: Option<&Path>,
+    say: fn(&str),
+) -> anyhow::Result<()> {
+    // The calling user writes the key, so that the node's user cannot read it.
+    let key = Delivered::as_asked(recovery_file, Some(&config.node.data_dir))?;
+    let founded = async {
+        let _as_node = machine.act_as_node()?;
+        node.found(config, key.as_ref().map(|key| key.id)).await
+    };
+    let token_file = match founded.await {
+        Ok(token_file) => token_file,
+        Err(error) => {
+            if let Some(key) = key.filter(|_| !machine::is_member(config)) {
+                key.withdraw();
+            }
+            return Err(error);
+        }
+    };
+    say(&format!("federation {name} created"));
+    say(&format!("admin token: {}", token_file.display()));
+    say(&key.map_or_else(|| krake_seal::file::NONE.to_owned(), |key| key.to_string()));
+    if config.federation.limit_operators == Some(true) {
+        say(LIMITED);
     }
     Ok(())
 }

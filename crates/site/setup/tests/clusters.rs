@@ -47,7 +47,11 @@ impl Node for Founder {
         Ok(())
     }
 
-    async fn found(&self, config: &Config) -> anyhow::Result<PathBuf> {
+    async fn found(
+        &self,
+        config: &Config,
+        _: Option<krake_model::NodeId>,
+    ) -> anyhow::Result<PathBuf> {
         std::fs::write(config.node.data_dir.join("membership"), "")?;
         Ok("admin.token".into())
     }
@@ -114,7 +118,8 @@ impl Site {
     async fn setup(&self, flags: &str) -> Result<String, String> {
         let line = format!(
             "setup --found test --name oslo --yes --address 127.0.0.1 --set=api.listen=[] \
-             --set=peers.listen=['127.0.0.1:0'] --kubeconfig {} {flags}",
+             --set=peers.listen=['127.0.0.1:0'] --recovery-file {} --kubeconfig {} {flags}",
+            self.path("recovery").display(),
             self.path("cluster/kubeconfig").display()
         );
         let given = Line::try_parse_from(line.split_whitespace()).unwrap().given;

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use axum::extract::State;
 use futures::FutureExt as _;
 use krake_answers::doctor::{Finding, of_peers, of_refusal};
+use krake_node_objects::unencrypted::Obstacle;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::api::{ApiState, checks, consensus};
@@ -103,10 +104,19 @@ impl Examinations {
     pub(super) fn of_checks(&mut self, shared: &ApiState) -> Vec<Finding> {
         let shared = Arc::clone(shared);
         self.checks.newest(CHECKS_INTERVAL, async move {
+            let catalog = &shared.parts.federation.catalog;
+            let mut of_secrets =
+                Obstacle::of(catalog).and_then(|it| it.finding(catalog, &|_| true));
+            // Operators of sites get these findings too, and may not list all applications.
+            if let Some(finding) = &mut of_secrets {
+                finding.applications.clear();
+            }
             let answer = checks::show(State(shared)).await.ok();
             let found = answer
                 .and_then(|mut answer| serde_json::from_value(answer["findings"].take()).ok());
-            found.unwrap_or_default()
+            let mut found: Vec<Finding> = found.unwrap_or_default();
+            found.extend(of_secrets);
+            found
         })
     }
 }

@@ -60,6 +60,8 @@ pub struct Founding {
     pub shards: u16,
     /// Whether the sockets of operators are limited to their own sites.
     pub limit_operators: Option<bool>,
+    /// The public half of its recovery key, whose private half the administrator has.
+    pub recovery_key: Option<NodeId>,
 }
 
 /// The result of [`init`], for its user.
@@ -158,6 +160,8 @@ pub async fn init(newcomer: &Newcomer, founding: Founding) -> anyhow::Result<Fou
         ),
     ];
     operations.extend(crate::built_in::at_founding(&genesis));
+    let recovery_key = founding.recovery_key.as_ref();
+    operations.extend(recovery_key.map(|id| records::recovery_key().put(id, Expect::Absent)));
     operations.extend(krake_node_catalog::operators::at_founding(
         founding.limit_operators,
         &own.node,

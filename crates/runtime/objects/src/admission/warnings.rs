@@ -74,6 +74,7 @@ impl Checks {
         of_spec.extend(of_restricted(old.unwrap_or(&Value::Null), object));
         of_spec.extend(of_priorities(old.unwrap_or(&Value::Null), object));
         of_spec.extend(super::sealed::warnings(self.catalog(), object));
+        of_spec.extend(crate::unencrypted::warning(self.catalog(), old, object));
         warnings.extend(of_spec.into_iter().map(|text| Cause::new("spec", text)));
         warnings
     }

@@ -1,0 +1,51 @@
+//! The requests and answers about the recovery key of the federation.
+
+use krake_model::NodeId;
+use serde::{Deserialize, Serialize};
+
+/// The path at which administrators read and set the key's public half.
+pub const PATH: &str = "/v1/recovery-key";
+/// The path that takes the private half.
+pub const USE: &str = "/v1/recovery-key/use";
+/// The path with the findings about Secrets that are not encrypted for want of the key.
+pub const UNENCRYPTED: &str = "/v1/checks/secrets";
+
+/// The answer at [`PATH`].
+#[derive(Debug, Serialize, Deserialize)]
+pub struct RecoveryKey {
+    /// The public half, if there is a key.
+    pub id: Option<NodeId>,
+}
+
+/// A request to [`PATH`].
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NewKey {
+    /// The public half of the new key.
+    pub id: NodeId,
+    /// That of the present key. The request is refused if the federation has another one.
+    pub replaces: Option<NodeId>,
+}
+
+/// What a recovery key has done for one application. [`USE`] answers with a list of these.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Recovered {
+    /// The application, as `NAMESPACE/NAME`.
+    pub application: String,
+    /// The sites that can read its Secrets now.
+    pub holders: Vec<String>,
+    /// Why its Secrets have not come back.
+    pub problem: Option<String>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_format_of_a_recovery_stays() {
+        let text = r#"{"application":"shop/objects","holders":["dresden"],"problem":null}"#;
+        let read: Recovered = serde_json::from_str(text).unwrap();
+        assert_eq!(serde_json::to_string(&read).unwrap(), text);
+    }
+}

@@ -1,0 +1,5 @@
+//! The encryption of Secrets.
+
+mod recovery;
+
+pub use self::recovery::recover;

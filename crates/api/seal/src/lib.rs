@@ -9,6 +9,7 @@
 //! - [`custody`]: which holder has the newest data of an application
 //! - [`recovery`]: what a holder that has lost its files, or a restored catalog, needs
 //! - [`token`]: the texts that users keep
+//! - [`mod@file`]: the files with recovery keys
 //!
 //! The same keys encrypt the Secrets of applications that must stay in a country:
 //!
@@ -17,6 +18,7 @@
 
 pub mod custody;
 pub mod encryption;
+pub mod file;
 pub mod keyring;
 pub mod keys;
 pub mod recovery;

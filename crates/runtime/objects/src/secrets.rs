@@ -5,7 +5,9 @@
 //! - [`holder`]: a node with the key encrypts and decrypts for the others
 //! - [`keeper`]: passes the key on, and encrypts what was stored before the constraint
 //! - [`recovery`]: the recovery key gives the key to other sites
+//! - [`findings`]: Secrets that every site can read, or none
 
+pub mod findings;
 pub mod holder;
 pub mod keeper;
 pub mod recovery;

@@ -9,6 +9,7 @@ mod failed;
 mod files;
 pub(crate) mod location;
 mod places;
+mod purging;
 mod record;
 mod replayed;
 pub(crate) mod rollback;
@@ -28,9 +29,11 @@ use serde::{Deserialize, Serialize};
 pub use self::error::DiskError;
 use self::error::{Problem, damaged};
 use self::files::{SNAPSHOT_PREFIX, read_kept, read_snapshot};
-pub use self::location::create;
 pub(crate) use self::location::{DirectoryLocation, Location};
+pub use self::location::{create, owner_of};
 use self::places::Places;
+pub(crate) use self::purging::Purged;
+use self::purging::{PURGED, PURGED_VERSION, Purging};
 use self::replayed::Replayed;
 pub(crate) use self::rollback::Rollback;
 use self::rollback::{ROLLBACK, ROLLBACK_VERSION};
@@ -91,6 +94,8 @@ pub(crate) struct Disk {
     storing: BTreeMap<GroupId, Storing>,
     /// Snapshots that are being read again.
     reading: BTreeMap<GroupId, Reading>,
+    purging: Option<Purging>,
+    purged: Purged,
     directory: Box<dyn Directory>,
     path: PathBuf,
     wal: Wal,
@@ -190,11 +195,7 @@ impl Disk {
             }
         })?;
         // The states in the log itself. A checkpoint must not say more than it.
-        let state = |replayed: &Replayed| State {
-            hard_state: replayed.hard_state,
-            start: replayed.start,
-        };
-        let states = groups.iter().map(|(group, log)| (*group, state(log)));
+        let states = groups.iter().map(|(group, log)| (*group, log.state()));
         let states = states.collect();
         let mut replaced = Vec::new();
         for (group, snapshot) in &snapshots {
@@ -228,6 +229,9 @@ impl Disk {
             logs.push((group, log));
         }
         let mut disk = Self {
+            purging: None,
+            // Without this file, the purges are only repeated.
+            purged: read_kept(&*directory, PURGED, PURGED_VERSION).unwrap_or_default(),
             directory,
             path: path.to_owned(),
             wal,
@@ -277,23 +281,29 @@ impl Disk {
         self.drop_old()
     }
 
+    /// Begins a new segment.
+    fn rotate(&mut self) -> Result<(), DiskError> {
+        let checkpoint: Vec<Change> = self
+            .states
+            .iter()
+            .map(|(group, state)| Change {
+                group: *group,
+                truncate_from: None,
+                entries: Vec::new(),
+                hard_state: state.hard_state,
+                start: state.start,
+            })
+            .collect();
+        let bytes = record::encode(&checkpoint, self.next_clock)?;
+        let may_reuse = self.purging.is_none();
+        self.wal
+            .rotate(&*self.directory, &bytes, may_reuse)
+            .map_err(|error| self.problem(error))
+    }
+
     fn append(&mut self, changes: &[Change]) -> Result<(), DiskError> {
         if self.wal.is_full() {
-            let checkpoint: Vec<Change> = self
-                .states
-                .iter()
-                .map(|(group, state)| Change {
-                    group: *group,
-                    truncate_from: None,
-                    entries: Vec::new(),
-                    hard_state: state.hard_state,
-                    start: state.start,
-                })
-                .collect();
-            let bytes = record::encode(&checkpoint, self.next_clock)?;
-            self.wal
-                .rotate(&*self.directory, &bytes)
-                .map_err(|error| self.problem(error))?;
+            self.rotate()?;
         }
         frame::begin(&mut self.frame);
         record::encode_onto(&mut self.frame, changes, self.next_clock)?;
@@ -387,16 +397,17 @@ impl Disk {
     }
 
     /// Entries to write again, as runs of indices. They hold the oldest segment, while most of the
-    /// bytes on the disk are no longer needed. `live` is the bytes of the needed ones, in groups
-    /// that work.
+    /// bytes on the disk are no longer needed, or a purge removes it. `live` is the bytes of the
+    /// needed ones, in groups that work.
     ///
     /// A group whose snapshot is being written is left out: the snapshot may release its entries.
     pub(crate) fn to_rewrite(&self, live: usize) -> Vec<(GroupId, RangeInclusive<u64>)> {
         let (oldest, count) = self.wal.oldest();
         let live = || (live + self.failed_bytes()) as u64;
-        if count <= SEGMENTS_MIN
-            || self.wal.bytes() < SEGMENTS_MIN as u64 * self.wal.segment_bytes + 2 * live()
-        {
+        let is_long = count > SEGMENTS_MIN
+            && self.wal.bytes() >= SEGMENTS_MIN as u64 * self.wal.segment_bytes + 2 * live();
+        let is_purged = self.purging.as_ref().is_some_and(|it| oldest < it.first);
+        if !is_long && !is_purged {
             return Vec::new();
         }
         let groups = self.places.iter();

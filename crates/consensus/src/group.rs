@@ -74,6 +74,8 @@ pub(crate) struct Group {
     /// A new snapshot is needed: a replica was added that the last one does not know, so it could
     /// not start from it.
     snapshot_wanted: bool,
+    /// The next snapshot keeps no entry up to this index, because of a purge.
+    purged_to: u64,
     /// The last index of the log at the last look whether writes have ended.
     rested_at: u64,
     /// The status that was last reported.
@@ -170,6 +172,7 @@ impl Group {
             compaction: None,
             expected: None,
             snapshot_wanted: false,
+            purged_to: 0,
             rested_at: 0,
             shown: None,
             configuration_number: 0,

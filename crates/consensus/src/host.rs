@@ -31,7 +31,7 @@ use tracing::{debug, error, warn};
 
 use self::heard::Heard;
 use crate::core::learner_interval;
-use crate::disk::{DirectoryLocation, DiskError, Location};
+use crate::disk::{DirectoryLocation, DiskError, Location, Purged};
 use crate::engine::{
     Clock, Engine, Input, Load, Machines, Output, REOPEN_TICKS, ROUND_BYTES, Vacancies,
 };
@@ -157,6 +157,7 @@ pub(crate) struct Shared {
     pub(crate) counters: Arc<Counters>,
     pub(crate) replica: u64,
     vacancies: Vacancies,
+    purged: Arc<RwLock<Purged>>,
     tick: Duration,
     heartbeat_ticks: usize,
 }
@@ -244,7 +245,7 @@ impl Host {
         let (disk, groups) = location.open()?;
         let replica = Replica::new(settings.clone(), disk, groups)?;
         let (inputs, receiver) = inputs::queue(INPUTS_MAX);
-        let feeds = Arc::<Feeds>::default();
+        let (feeds, sending) = (Arc::<Feeds>::default(), Arc::<Mutex<()>>::default());
         let (status_sender, status) = watch::channel(BTreeMap::new());
         let (failure_sender, failure) = watch::channel(None);
         let (full_sender, full) = watch::channel(false);
@@ -256,7 +257,6 @@ impl Host {
             history.begin(*id, group.machine.read().last_stamp);
         }
         let clock: Clock = Arc::new(clock);
-        let sending = Arc::<Mutex<()>>::default();
         let mut engine = Engine {
             replica,
             settings,
@@ -290,7 +290,7 @@ impl Host {
         let hearing = hearing_interval(config.tick, config.heartbeat_ticks, 1);
         // Applies what was committed before the restart, so that no client reads an older state.
         engine.rounds()?;
-        let fast_path = engine.replica.fast_path();
+        let (fast_path, purged) = (engine.replica.fast_path(), engine.replica.purged());
         std::thread::Builder::new()
             .name("krake-consensus".to_owned())
             .spawn(move || work(engine, failure_sender))
@@ -319,6 +319,7 @@ impl Host {
                 counters,
                 replica: config.replica,
                 vacancies,
+                purged,
                 tick: config.tick,
                 heartbeat_ticks: config.heartbeat_ticks,
             }),
@@ -473,6 +474,13 @@ impl Host {
             answer.await.ok()
         };
         tokio::time::timeout(timeout, looked).await.ok().flatten()
+    }
+
+    /// The revision of the last write of [`crate::PURGE_KEY`] for which this node has finished the
+    /// purge. Its files have no value of the group that was replaced or deleted up to then.
+    pub fn purged(&self, group: GroupId) -> Revision {
+        let purged = self.shared.purged.read();
+        purged.get(&group).copied().unwrap_or(Revision::NONE)
     }
 
     /// The counters since the start.

@@ -85,7 +85,8 @@
 //! Further methods of [`Host`]: [`submit`](Host::submit) is for writes of clients,
 //! [`list`](Host::list) reads a range, [`follow`](Host::follow) watches a group from a revision on,
 //! [`close`](Host::close) makes reads of several groups consistent, and
-//! [`staleness`](Host::staleness) says how old a local read may be.
+//! [`staleness`](Host::staleness) says how old a local read may be. A write of [`PURGE_KEY`] removes
+//! replaced values from the files of all nodes.
 //!
 //! # Reading the code
 //!
@@ -117,7 +118,7 @@
 //! | logic | `group` | one replica: rounds, reads, membership, sleep, compaction |
 //! | | `core` | all groups of a node: frames, peers, leaders; no thread, clock or IO |
 //! | | `fast_path` | lets other threads use the core while its own thread waits |
-//! | | `replica` | the core together with its files |
+//! | | `replica` | the core together with its files; purges |
 //! | watches | `feeds`, `follow` | pass changes to watchers, and keep the newest ones |
 //! | the node | `transport`, `inputs` | the network, and the queue of the thread |
 //! | | `engine` | the thread `krake-consensus` |
@@ -171,7 +172,7 @@ pub use crate::backup::{Backup, BackupError, BackupWriter};
 pub use crate::command::{
     Command, Committed, Expect, Operation, ProposeError, ReadError, RequestId, TransferError,
 };
-pub use crate::disk::{DiskError, create};
+pub use crate::disk::{DiskError, create, owner_of};
 pub use crate::follow::{Changes, Compacted, Following, KeptChanges};
 pub use crate::host::{Config, Earlier, Host, Listed, Part, Staleness};
 pub use crate::inspect::{
@@ -179,6 +180,7 @@ pub use crate::inspect::{
 };
 pub use crate::machine::{Batch, Change, Entry, GROUP_BYTES_MAX, SUBMITTED_BYTES_MAX};
 pub use crate::medium::disk_syncs;
+pub use crate::replica::PURGE_KEY;
 pub use crate::transport::Transport;
 pub use crate::voters::{MemberInfo, Rule, desired_voters, unmet_rule, voter_count};
 pub use crate::wal::Owner;

@@ -70,6 +70,8 @@ pub(crate) trait Directory: Send {
     /// Removes a file now or soon, in the order of these calls. Its contents may be found in a
     /// later file with room.
     fn retire(&self, name: &str) -> io::Result<()>;
+    /// Begins to remove, durably, all files that were retired so far and have not been reused.
+    fn remove_retired(&self) -> io::Result<Box<dyn Store>>;
     /// The bytes of a full segment, if they differ from the usual ones: a simulation uses many
     /// small segments.
     fn segment_bytes(&self) -> Option<u64> {
@@ -79,8 +81,8 @@ pub(crate) trait Directory: Send {
     fn release(&self) {}
 }
 
-/// A file that is being written, see [`Directory::store_aside`]. If this is dropped, the file may
-/// be written or not.
+/// A file that is being written, see [`Directory::store_aside`], or files that are being removed.
+/// If this is dropped, the work may be done or not.
 pub(crate) trait Store: Send {
     /// Does a part of the work, unless another thread does it. Never takes long. Returns whether
     /// the file is complete.
@@ -210,6 +212,10 @@ impl Directory for RealDirectory {
     fn retire(&self, name: &str) -> io::Result<()> {
         self.aside()?.retire(name);
         Ok(())
+    }
+
+    fn remove_retired(&self) -> io::Result<Box<dyn Store>> {
+        Ok(Box::new(self.aside()?.remove_retired()))
     }
 
     fn release(&self) {
@@ -455,6 +461,15 @@ pub(crate) mod memory {
             self.inner.lock().files.insert(name.to_owned(), content);
         }
 
+        /// Whether a file has these bytes, also one that is retired or in reserve.
+        #[cfg(test)]
+        pub(crate) fn contains(&self, wanted: &[u8]) -> bool {
+            let inner = self.inner.lock();
+            let has = |bytes: &Vec<u8>| bytes.windows(wanted.len()).any(|part| part == wanted);
+            let mut files = inner.files.values().map(|file| file.lock());
+            inner.spare.iter().any(has) || files.any(|file| has(&file.cached) || has(&file.durable))
+        }
+
         /// A copy with the same files.
         #[cfg(test)]
         pub(crate) fn copy(&self) -> Self {
@@ -585,9 +600,30 @@ pub(crate) mod memory {
             Ok(())
         }
 
+        fn remove_retired(&self) -> io::Result<Box<dyn Store>> {
+            operation(&self.inner)?;
+            let mut inner = self.inner.lock();
+            for name in std::mem::take(&mut inner.retired) {
+                inner.files.remove(&name);
+            }
+            inner.spare = None;
+            Ok(Box::new(Removed))
+        }
+
         fn segment_bytes(&self) -> Option<u64> {
             self.inner.lock().segment_bytes
         }
+    }
+
+    /// A removal that was done at once.
+    struct Removed;
+
+    impl Store for Removed {
+        fn proceed(&mut self) -> io::Result<bool> {
+            Ok(true)
+        }
+
+        fn give_up(self: Box<Self>) {}
     }
 
     impl Directory for Arc<MemoryDirectory> {
@@ -629,6 +665,10 @@ pub(crate) mod memory {
 
         fn retire(&self, name: &str) -> io::Result<()> {
             (**self).retire(name)
+        }
+
+        fn remove_retired(&self) -> io::Result<Box<dyn Store>> {
+            (**self).remove_retired()
         }
 
         fn segment_bytes(&self) -> Option<u64> {

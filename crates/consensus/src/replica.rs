@@ -1,6 +1,8 @@
 //! The groups of one node together with their files: the core, and the disk that it writes to. The
 //! consensus thread and the simulator drive it. It has no thread, socket or clock.
 
+mod purge;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -11,9 +13,11 @@ use parking_lot::{ArcMutexGuard, Mutex, RawMutex, RwLock};
 use tokio::sync::oneshot;
 use tracing::warn;
 
+pub use self::purge::PURGE_KEY;
+use self::purge::Purges;
 use crate::command::TransferError;
 use crate::core::Core;
-use crate::disk::{Disk, DiskError, Write};
+use crate::disk::{Disk, DiskError, Purged, Write};
 use crate::fast_path::{FastPath, PendingAcks};
 use crate::group::Group;
 use crate::inspect::{Counters, Details, GroupStatus};
@@ -63,6 +67,7 @@ pub(crate) struct Replica {
     pub(crate) core: ArcMutexGuard<RawMutex, Core>,
     acknowledged: PendingAcks,
     disk: Disk,
+    purges: Purges,
 }
 
 impl Replica {
@@ -76,8 +81,14 @@ impl Replica {
         Ok(Self {
             core,
             acknowledged: PendingAcks::default(),
+            purges: Purges::new(disk.purged().clone()),
             disk,
         })
+    }
+
+    /// The finished purges, for other threads.
+    pub(crate) fn purged(&self) -> Arc<RwLock<Purged>> {
+        Arc::clone(&self.purges.done)
     }
 
     /// Access to the core for other threads, while this one waits.
@@ -113,6 +124,7 @@ impl Replica {
     fn replace(&mut self, mut other: Self) {
         std::mem::swap(&mut *self.core, &mut *other.core);
         self.disk = other.disk;
+        self.purges.end_pass();
         self.acknowledged.lock().clear();
     }
 
@@ -124,6 +136,7 @@ impl Replica {
     pub(crate) fn tick(&mut self) {
         self.core.tick();
         self.tend_snapshots();
+        self.purges.tick(&mut self.core);
     }
 
     /// Keeps the data of a snapshot in memory until it is in its file, and while another replica
@@ -293,7 +306,8 @@ impl Replica {
         }
         self.send_deferred(effects);
         self.disk.continue_storing()?;
-        self.write_again(effects)
+        self.write_again(effects)?;
+        self.purges.proceed(&mut self.disk)
     }
 
     fn write(&mut self, writes: Vec<Write>) -> Result<(), DiskError> {

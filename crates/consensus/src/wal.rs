@@ -110,6 +110,21 @@ fn number_of(name: &str) -> Option<u64> {
     name.strip_prefix(PREFIX)?.parse().ok()
 }
 
+/// The owner of a log that may be damaged: the one in the first header that can be read.
+pub(crate) fn owner_of(directory: &dyn Directory) -> Option<Owner> {
+    let names = directory.list().ok()?;
+    let mut segments = names.iter().filter(|name| number_of(name).is_some());
+    segments.find_map(|name| {
+        let bytes = directory.read(name).ok()?;
+        let found = frame::read(&bytes, 0, frame::sequence(&bytes)?, frame::SECTOR);
+        let Found::Frame { payload, .. } = found else {
+            return None;
+        };
+        let header: Header = codec::decode(*payload.first()?, payload, RECORD_BYTES_MAX).ok()?;
+        Some(header.owner)
+    })
+}
+
 /// A log, open for appending.
 pub(crate) struct Wal {
     owner: Owner,
@@ -252,17 +267,22 @@ impl Wal {
     }
 
     /// Begins a new segment. `checkpoint` is its first record. It must have everything that the
-    /// earlier segments say outside of entries.
+    /// earlier segments say outside of entries. With `may_reuse`, its file may keep the bytes of an
+    /// earlier segment behind its end.
     pub(crate) fn rotate(
         &mut self,
         directory: &dyn Directory,
         checkpoint: &[u8],
+        may_reuse: bool,
     ) -> Result<(), WalError> {
         let number = self.current() + 1;
         let first = encode_first(self.owner, number, self.sequence, checkpoint)?;
         let layout = Layout::of(number);
         let file_bytes = layout.file_bytes(self.segment_bytes);
-        let (file, room) = directory.create_roomy(&unfinished_name(number), file_bytes)?;
+        let (file, room) = match may_reuse {
+            true => directory.create_roomy(&unfinished_name(number), file_bytes)?,
+            false => (directory.create(&unfinished_name(number))?, 0),
+        };
         let mut file = SegmentFile::new(file, layout);
         let segment = begin(directory, &mut file, number, &first)?;
         self.file = file;

@@ -526,3 +526,51 @@ async fn busy_is_said_only_where_nothing_was_done() {
     assert!(leader.get(group, "key-1").is_some(), "it was in doubt");
     assert!(leader.get(group, &refused).is_none());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_purge_leaves_no_replaced_value_at_any_node_however_late_it_comes() {
+    const MARK: &str = "marked-password";
+    let mut cluster = Cluster::new();
+    let hosts = formed(&mut cluster, 3).await;
+    let (group, other) = (GroupId::of_shard(0), GroupId::of_shard(1));
+    let write = async |group, key: &str, value: &str| {
+        let written = hosts[0].propose(group, put(key, value, Expect::Any), LIMIT);
+        written.await.unwrap().revision
+    };
+    write(other, "kept", "value").await;
+    // More than a segment, so that the value is in a snapshot and in files in reserve, too.
+    let large = MARK.repeat(20_000);
+    for _ in 0..70 {
+        write(group, "secret", &large).await;
+    }
+    hosts[2].read_barrier(&[group], LIMIT).await.unwrap();
+    cluster.kill(3).await;
+    let before = write(group, "secret", "encrypted").await;
+    assert!((1..=3).all(|replica| cluster.has_on_disk(replica, MARK)));
+    let asked = write(group, krake_consensus::PURGE_KEY, "").await;
+
+    let mut all = hosts[..2].to_vec();
+    for replica in 1..=4 {
+        // The third node returns, and the fourth is new.
+        if replica > 2 {
+            all.push(cluster.start(replica));
+            for host in &all {
+                host.set_members(members(&Vec::from_iter(1..=replica)))
+                    .await;
+            }
+        }
+        let host = &all[replica as usize - 1];
+        support::until("it has purged", || host.purged(group) >= asked).await;
+        assert!(!cluster.has_on_disk(replica, MARK), "replica {replica}");
+        let (_, backup) = host.group_backup(group).unwrap().unwrap();
+        let backup = String::from_utf8_lossy(&backup);
+        assert!(backup.contains("encrypted") && !backup.contains(MARK));
+    }
+    assert!(hosts[0].follow(group, before).is_ok());
+
+    cluster.kill(2).await;
+    let back = cluster.start(2);
+    assert_eq!(back.purged(group), asked);
+    assert_eq!(back.get(group, "secret").unwrap().value, "encrypted");
+    assert_eq!(back.get(other, "kept").unwrap().value, "value");
+}

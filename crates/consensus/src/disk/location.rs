@@ -129,6 +129,11 @@ pub fn create(path: &Path, owner: Owner) -> Result<(), DiskError> {
     Ok(())
 }
 
+/// The owner of the catalog in the directory `path`, which may be damaged. It changes no file.
+pub fn owner_of(path: &Path) -> Option<Owner> {
+    crate::wal::owner_of(&RealDirectory::new(path))
+}
+
 pub(crate) fn create_in(directory: &dyn Directory, owner: Owner) -> Result<(), WalError> {
     let nothing = record::encode(&[], Revision::NONE)
         .map_err(|error| std::io::Error::other(error.to_string()))?;

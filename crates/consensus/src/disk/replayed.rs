@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::Change;
+use super::{Change, State};
 use crate::log::HardState;
 use crate::wire::{Entry, Snapshot};
 
@@ -15,6 +15,13 @@ pub(super) struct Replayed {
 }
 
 impl Replayed {
+    pub(super) const fn state(&self) -> State {
+        State {
+            hard_state: self.hard_state,
+            start: self.start,
+        }
+    }
+
     pub(super) fn take(&mut self, change: Change) {
         self.hard_state = change.hard_state;
         self.start = change.start;

@@ -35,6 +35,17 @@ impl Group {
         })
     }
 
+    /// As leader: whether a replica that may be up lacks the entry at `index`.
+    pub(crate) fn is_lacked(&self, index: u64) -> bool {
+        let mut replicas = self.raw.raft.prs().iter().filter(|_| self.is_leader());
+        replicas.any(|(id, progress)| progress.matched < index && !self.is_silent(*id))
+    }
+
+    /// Asks for a snapshot that keeps no entry up to `index`, which must be applied.
+    pub(crate) const fn drop_log(&mut self, index: u64) {
+        (self.purged_to, self.snapshot_wanted, self.dirty) = (index, true, true);
+    }
+
     /// Whether writes have ended, and have left a log of more than half of the map in memory.
     fn has_idle_log(&self, settings: &Settings) -> bool {
         let log = self.raw.store();
@@ -109,8 +120,9 @@ impl Group {
             true => settings.compact_bytes / REST_SHARE,
             false => GROUP_BYTES_MAX,
         };
+        let kept = applied.saturating_sub(self.purged_to);
         let log = self.raw.mut_store();
-        log.compact(snapshot.clone(), settings.kept_entries, bytes);
+        log.compact(snapshot.clone(), settings.kept_entries.min(kept), bytes);
         let mut write = self.empty_write();
         write.snapshot = Some(snapshot);
         self.compaction = Some(write);

@@ -41,6 +41,8 @@ enum Job {
     Read(String, OnRead),
     /// Remove all files in reserve, and confirm it.
     Release(Sender<()>),
+    /// Remove all retired files durably, also those in reserve, and send the result.
+    RemoveRetired(Sender<io::Result<()>>),
 }
 
 /// The handle of the thread, which does one task after another. It ends when this is dropped.
@@ -110,6 +112,14 @@ impl Aside {
         let (done, stored) = channel();
         let parts = Arc::new(Mutex::new(Some(parts)));
         self.ask(Job::Store(name.to_owned(), Arc::clone(&parts), done));
+        StoredAside { parts, stored }
+    }
+
+    /// Begins to remove all files that were retired so far, also those in reserve.
+    pub(super) fn remove_retired(&self) -> StoredAside {
+        let (done, stored) = channel();
+        self.ask(Job::RemoveRetired(done));
+        let parts = Parts::default();
         StoredAside { parts, stored }
     }
 
@@ -214,8 +224,26 @@ impl Worker {
                     remove(&self.ready);
                     let _ = done.send(());
                 }
+                Job::RemoveRetired(done) => {
+                    let _ = done.send(self.remove_retired());
+                }
             }
         }
+    }
+
+    fn remove_retired(&mut self) -> io::Result<()> {
+        while let Some(name) = self.old.front().cloned() {
+            self.retire(&name)?;
+            self.old.pop_front();
+        }
+        let spares = self.ready.lock().clone();
+        for spare in spares {
+            match std::fs::remove_file(&spare) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                _ => self.ready.lock().retain(|other| *other != spare),
+            }
+        }
+        sync_directory(&self.directory)
     }
 
     fn retire_old(&mut self) {

@@ -2,6 +2,7 @@
 
 mod compaction;
 mod limits;
+mod purge;
 mod recovery;
 mod rounds;
 mod snapshots;

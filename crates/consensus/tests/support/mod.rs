@@ -105,6 +105,14 @@ impl Cluster {
         dir.join(replica.to_string())
     }
 
+    /// Whether a file of a replica has these bytes.
+    #[allow(dead_code, reason = "the benchmark does not use it")]
+    pub fn has_on_disk(&self, replica: u64, wanted: &str) -> bool {
+        let files = std::fs::read_dir(Self::path(self.dir.path(), replica)).unwrap();
+        let mut files = files.filter_map(|file| std::fs::read(file.unwrap().path()).ok());
+        files.any(|bytes| String::from_utf8_lossy(&bytes).contains(wanted))
+    }
+
     pub fn start(&mut self, replica: u64) -> Host {
         let boot = self.boots.entry(replica).or_default();
         *boot += 1;

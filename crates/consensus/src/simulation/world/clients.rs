@@ -16,7 +16,7 @@ use crate::command::{Command, Expect, Operation as Step, ProposeError, RequestId
 use crate::group::Group;
 use crate::planted::{self, Bug};
 use crate::proposal::{Origin, Outcome, Proposal};
-use crate::replica::Replica;
+use crate::replica::{PURGE_KEY, Replica};
 use crate::simulation::history::{Asked, Got, Operation, Value, linearizable};
 
 /// The time for which a client waits for one node.
@@ -109,10 +109,11 @@ impl World<'_> {
     pub(super) fn think(&mut self, client: usize) {
         let groups = self.groups();
         let group = groups[self.random.random_range(0..groups.len())];
-        let key = (
-            group,
-            format!("key-{}", self.random.random_range(0..self.scenario.keys)),
-        );
+        let key = match self.random.random_range(0..self.scenario.keys) {
+            // One group purges again and again, which also moves the entries of all others.
+            1 if group == groups[0] => (group, PURGE_KEY.to_owned()),
+            number => (group, format!("key-{number}")),
+        };
         let kind = self.random.random_range(0..10);
         let value = self.next_value;
         let seen = self.clients[client].seen.get(&key).copied();

@@ -127,6 +127,9 @@ impl Services {
                 serde_json::to_vec(&self.agent.gateways.traffic_of(&app)).unwrap_or_default(),
             ),
             Request::Sealed(question) => self.agent.holder.answer_holder(from, &question).await,
+            Request::AskPurge(app, revision) => {
+                Reply::Purge(self.agent.purges.answer(&app, revision).await)
+            }
             Request::Stakes(stakes) => Reply::Noted(self.agent.capacity.note_stakes(stakes)),
             Request::Release(release) => {
                 self.agent.capacity.release(&release);

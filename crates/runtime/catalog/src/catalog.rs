@@ -62,6 +62,7 @@ impl Catalog {
         fn kept_changes(group: GroupId) -> KeptChanges;
         fn expire_changes(now: krake_model::Timestamp) -> ();
         fn revision(group: GroupId) -> Revision;
+        fn purged(group: GroupId) -> Revision;
         fn incarnation(group: GroupId) -> u32;
         fn size(group: GroupId) -> (usize, u64);
         fn staleness(group: GroupId) -> Staleness;

@@ -101,7 +101,7 @@ pub const CLOSED_SINCE: &str = "closed-since";
 /// The meta group's key of the public half of the federation's recovery key.
 pub const RECOVERY_KEY: &str = "recovery-key";
 /// A shard's key that asks each node to remove from its disk what was replaced up to this write.
-pub const PURGE: &str = "purge";
+pub const PURGE: &str = krake_consensus::PURGE_KEY;
 /// Prefix of the proofs of host names.
 pub const PROOFS: &str = "proofs/";
 /// Prefix of Application objects.

@@ -13,7 +13,8 @@
 //! - `power-limit`: the last value of the site's power limit, in watts.
 //! - `accounts`: the site's records for the report that the catalog may lack.
 //!
-//! The catalog, the site's ledger and `seals/` are beside them.
+//! The catalog, the site's ledger and `seals/` are beside them. [`crate::set_aside`] finds earlier
+//! catalogs.
 
 use std::fs::{File, OpenOptions};
 use std::io::{ErrorKind, Write};

@@ -9,6 +9,7 @@ pub mod health_log;
 pub mod lookup;
 pub mod membership;
 pub mod rpc;
+pub mod set_aside;
 
 // The crate `krake-fixtures` would return the types of another build of this crate.
 #[cfg(test)]

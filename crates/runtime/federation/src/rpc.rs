@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use krake_model::codec::{self, CodecError};
 use krake_model::member::SignedInvitation;
+use krake_model::revision::Revision;
 use krake_model::{AppKey, AppUid, Member, NodeId, Resources, SiteRecord, Timestamp};
 use krake_node_catalog::records::Departure;
 use krake_owner::exchange::Displace;
@@ -95,6 +96,9 @@ pub enum Request {
     AskClosing,
     /// To a site: does it keep namespaces apart? The answer is [`Reply::Tenancy`].
     CheckTenancy,
+    /// To a node, at level 6: has its disk readable Secrets of this application, after the purge
+    /// that was asked for at this revision? The answer is [`Reply::Purge`].
+    AskPurge(AppKey, Revision),
 }
 
 /// A reply between members.
@@ -165,6 +169,23 @@ pub enum Reply {
     Closing(Vec<u8>),
     /// Problems, each with what to do, and what is known of each cluster's NetworkPolicies.
     Tenancy(Vec<(String, String)>, Vec<(String, String)>),
+    /// How far the purge is.
+    Purge(Purge),
+}
+
+/// How far a site is with removing the readable Secrets of an application from its disk.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Purge {
+    /// Its data directory has none.
+    Purged,
+    /// Its node has not finished.
+    Pending,
+    /// Its catalog is purged, but it still has a copy of the application, with Secrets.
+    HasCopy,
+    /// Only these directories are left. They have earlier catalogs, which its operator must remove.
+    SetAside(Vec<String>),
+    /// It has not answered. Never sent.
+    Silent,
 }
 
 /// A request for capacity at a site.
@@ -383,6 +404,23 @@ mod tests {
     fn a_question_to_a_holder_and_its_reply_are_these_bytes() {
         is(&Request::Sealed(vec![7]), "0114000000010000000000000007");
         is(&Reply::Sealed(vec![7]), "0110000000010000000000000007");
+    }
+
+    #[test]
+    fn the_question_about_a_purge_and_its_replies_are_these_bytes() {
+        is(
+            &Request::AskPurge(AppKey::new("a", "b"), Revision::NONE),
+            "011c0000000100000000000000610100000000000000620000000000000000",
+        );
+        let aside = Purge::SetAside(vec!["a".to_owned()]);
+        for (purge, bytes) in [
+            (Purge::Purged, "00000000"),
+            (Purge::Pending, "01000000"),
+            (Purge::HasCopy, "02000000"),
+            (aside, "030000000100000000000000010000000000000061"),
+        ] {
+            is(&Reply::Purge(purge), &format!("0116000000{bytes}"));
+        }
     }
 
     #[test]

@@ -16,6 +16,7 @@ mod movers;
 mod origins;
 mod outbox;
 mod power;
+mod purges;
 mod storage;
 mod tenancy;
 #[cfg(test)]
@@ -58,6 +59,7 @@ use self::origins::Origins;
 use self::outbox::Outbox;
 pub use self::power::Levers;
 use self::power::Power;
+use self::purges::Purges;
 use self::storage::Storage;
 use self::tenancy::Tenancies;
 use crate::ledger::Ledger;
@@ -178,6 +180,7 @@ pub struct Agent {
     movers: Arc<Movers>,
     pub copies: Arc<Copies>,
     pub tenancies: Arc<Tenancies>,
+    pub purges: Arc<Purges>,
 }
 
 impl std::fmt::Debug for Agent {
@@ -239,6 +242,7 @@ impl Agent {
         );
         Self {
             tenancies: Tenancies::new(&context, config.site.open),
+            purges: Purges::new(&context),
             context,
             outbox,
             holder,
@@ -287,6 +291,7 @@ impl Agent {
         controller::start(catalog, &self.holder);
         tasks.spawn("shedding", self.capacity.clone().follow_limit());
         tasks.spawn("outbox", self.outbox.clone().send_reports());
+        tasks.spawn("purges", self.purges.clone().follow());
         tasks.spawn("leases", self.leases.clone().keep_leases());
     }
 

@@ -6,6 +6,8 @@
 //! later ones.
 //!
 //! Offers that arrive during a commit share the next one. Readers never wait for the disk.
+//!
+//! Replaced manifests stay in the free pages of the file, until [`Ledger::purge`] writes a new one.
 
 #[cfg(test)]
 mod tests;
@@ -19,7 +21,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use krake_model::application::Assignment;
-use krake_model::{AppKey, AppUid, Epoch};
+use krake_model::{AppKey, AppUid, Epoch, plain};
+use krake_node_federation::rpc::Purge;
+use krake_seal::values::has_secrets;
 use parking_lot::Mutex;
 use redb::backends::FileBackend;
 use redb::{
@@ -36,6 +40,8 @@ const CACHE_BYTES: usize = 1024 * 1024;
 /// Deletions that are kept to refuse older assignments. Beyond this number, the oldest epochs are
 /// dropped.
 const SETTLED_MAX: usize = 10_000;
+/// Applications whose replaced Secrets are noted by name. Beyond that, any may have some.
+const REPLACED_MAX: usize = 1_000;
 
 /// The shortest pause between attempts to rewrite the file after a failed write. Each attempt
 /// writes the whole file, and every application that waits asks for one.
@@ -99,13 +105,19 @@ struct Entry {
     /// It has no manifests.
     head: Assignment,
     manifests: Arc<[u8]>,
+    has_secrets: bool,
 }
 
 impl Entry {
     fn of(mut head: Assignment) -> Self {
+        let has_secrets = head.manifests.iter().any(has_secrets);
         let manifests = serde_json::to_vec(&std::mem::take(&mut head.manifests));
         let manifests = manifests.unwrap_or_default().into();
-        Self { head, manifests }
+        Self {
+            head,
+            manifests,
+            has_secrets,
+        }
     }
 
     fn parsed(self) -> Assignment {
@@ -123,11 +135,29 @@ struct Book {
     names: BTreeMap<AppKey, BTreeSet<AppUid>>,
     /// Deletions by epoch.
     settled: BTreeSet<(Epoch, AppUid)>,
+    /// The applications whose replaced Secrets may be in the file, see [`with_jobs`]. `None` if that
+    /// is not known, as after a start.
+    replaced: Option<BTreeSet<AppKey>>,
+}
+
+/// The application that stands for this one: Jobs have the Secrets of their namespace.
+fn with_jobs(app: &AppKey) -> AppKey {
+    match app.is_job() {
+        true => plain::app_of(&app.namespace),
+        false => app.clone(),
+    }
 }
 
 impl Book {
     fn insert(&mut self, entry: Entry) {
         let head = &entry.head;
+        let old = self.entries.get(&head.uid);
+        if old.is_some_and(|old| old.has_secrets && old.manifests != entry.manifests) {
+            self.replaced.take_if(|apps| {
+                apps.insert(with_jobs(&head.app));
+                apps.len() > REPLACED_MAX
+            });
+        }
         self.remove(head.uid);
         self.names
             .entry(head.app.clone())
@@ -200,6 +230,15 @@ struct Store {
     database: Database,
     /// The last write, if it failed. The database refuses all further ones then.
     failure: Option<Failure>,
+}
+
+impl Store {
+    fn note(&mut self, written: &Result<(), String>) {
+        self.failure = written.clone().err().map(|cause| Failure {
+            at: Instant::now(),
+            cause,
+        });
+    }
 }
 
 #[derive(Debug)]
@@ -326,10 +365,9 @@ impl Ledger {
             Some(failure) if failure.at.elapsed() < RENEW_INTERVAL => {
                 return Err(failure.cause.clone());
             }
-            Some(_) => {
-                let all = self.book.lock().entries.values().cloned().collect();
-                renew(&self.path, all).map(|database| store.database = database)
-            }
+            Some(_) => self.renew(store).inspect(|()| {
+                info!(path = %self.path.display(), "the site's ledger was rewritten");
+            }),
         };
         let oldest: Vec<AppUid> = {
             let settled = &self.book.lock().settled;
@@ -344,16 +382,72 @@ impl Ledger {
         };
         let written =
             ready.and_then(|()| commit(&store.database, change).map_err(|error| error.to_string()));
-        store.failure = written.clone().err().map(|cause| Failure {
-            at: Instant::now(),
-            cause,
-        });
-        written?;
+        store.note(&written);
+        // The file may have a part of the new manifests.
+        written.inspect_err(|_| self.book.lock().replaced = None)?;
         let new = Vec::from_iter(new.into_values().map(Entry::of));
         let mut book = self.book.lock();
         oldest.into_iter().for_each(|uid| book.remove(uid));
         new.into_iter().for_each(|entry| book.insert(entry));
         Ok(())
+    }
+
+    /// Replaces the file by one that has only the entries. That is also needed after a failed
+    /// write. The contents of the old file, and what of them would survive a power loss, are
+    /// unknown then (Rebello et al. 2020, "Can applications recover from fsync failures?").
+    fn renew(&self, store: &mut Store) -> Result<(), String> {
+        let (path, unfinished) = (&self.path, self.path.with_extension("new"));
+        let all = self.book.lock().entries.values().cloned().collect();
+        let renamed = write_all(&unfinished, all).and_then(|database| {
+            std::fs::rename(&unfinished, path).map_err(|error| error.to_string())?;
+            Ok(database)
+        });
+        // The disk may be full, and the unfinished file would keep the space.
+        store.database = renamed.inspect_err(|_| drop(std::fs::remove_file(&unfinished)))?;
+        let synced = File::open(self.directory()).and_then(|directory| directory.sync_all());
+        let synced = synced.map_err(|error| error.to_string());
+        // No write is durable while the name of its file is not.
+        store.note(&synced);
+        synced?;
+        self.book.lock().replaced = Some(BTreeSet::new());
+        Ok(())
+    }
+
+    /// The directory of the file.
+    pub fn directory(&self) -> &Path {
+        self.path.parent().unwrap_or(&self.path)
+    }
+
+    /// Whether the file may have Secrets that were replaced or removed.
+    pub fn needs_purge(&self) -> bool {
+        let book = self.book.lock();
+        book.replaced.as_ref().is_none_or(|apps| !apps.is_empty())
+    }
+
+    /// Removes all replaced manifests from the file. Offers wait meanwhile.
+    ///
+    /// # Errors
+    /// When a new file cannot be written. The entries stay valid.
+    pub fn purge(&self) -> Result<(), LedgerError> {
+        let renewed = self.renew(&mut self.store.lock());
+        renewed.map_err(|cause| LedgerError::Unwritten {
+            path: self.path.display().to_string(),
+            cause,
+        })
+    }
+
+    /// Whether the file has Secrets of an application. Those of Jobs count for the application of
+    /// their namespace's plain objects.
+    pub fn secrets_of(&self, app: &AppKey) -> Purge {
+        let (book, app) = (self.book.lock(), with_jobs(app));
+        let mut entries = book.entries.values();
+        if entries.any(|entry| entry.has_secrets && with_jobs(&entry.head.app) == app) {
+            Purge::HasCopy
+        } else if (book.replaced.as_ref()).is_none_or(|apps| apps.contains(&app)) {
+            Purge::Pending
+        } else {
+            Purge::Purged
+        }
     }
 
     /// The highest epoch that this site has seen.
@@ -466,28 +560,6 @@ fn commit(
     transaction.set_two_phase_commit(true);
     change(&mut transaction.open_table(ASSIGNMENTS).map_err(boxed)?).map_err(boxed)?;
     transaction.commit().map_err(boxed)
-}
-
-/// Replaces the file after a failed write. The contents of the old file, and what of them would
-/// survive a power loss, are unknown then (Rebello et al. 2020, "Can applications recover from
-/// fsync failures?").
-fn renew(path: &Path, all: Vec<Entry>) -> Result<Database, String> {
-    let unfinished = path.with_extension("new");
-    let renewed = write_all(&unfinished, all).and_then(|database| {
-        let renamed = std::fs::rename(&unfinished, path);
-        let directory = path.parent().unwrap_or(path);
-        let lasting = renamed.and_then(|()| File::open(directory)?.sync_all());
-        lasting.map_err(|error| error.to_string())?;
-        Ok(database)
-    });
-    match &renewed {
-        Ok(_) => info!(path = %path.display(), "the site's ledger was rewritten"),
-        // The disk may be full, and the unfinished file would keep the space.
-        Err(_) => {
-            let _ = std::fs::remove_file(&unfinished);
-        }
-    }
-    renewed
 }
 
 fn write_all(path: &Path, all: Vec<Entry>) -> Result<Database, String> {

@@ -303,3 +303,73 @@ fn offers_during_a_commit_share_the_next_one_and_readers_do_not_wait() {
     assert_eq!(flushes.load(Ordering::Relaxed), of_one);
     assert_eq!(Vec::from_iter(ledger.at("default")), [newest, blog]);
 }
+
+fn with_secret(mut assignment: Assignment, value: &str) -> Assignment {
+    let secret = serde_json::json!({"apiVersion": "v1", "kind": "Secret", "data": {"key": value}});
+    assignment.manifests = vec![secret];
+    assignment
+}
+
+fn removal(uid: u128, name: &str, index: u64) -> Assignment {
+    let mut removal = assignment_of(uid, name, index, true);
+    removal.manifests.clear();
+    removal
+}
+
+#[test]
+fn a_purge_leaves_only_the_secrets_of_what_runs_also_after_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("site.redb");
+    let has = |mark: &str| String::from_utf8_lossy(&std::fs::read(&path).unwrap()).contains(mark);
+    let ledger = Ledger::open(&path).unwrap();
+    let staying = with_secret(assignment_of(2, "blog", 1, false), "staying-mark");
+    let leaving = with_secret(assignment(1, false), &"leaving-mark".repeat(10_000));
+    for offered in [&staying, &leaving, &removal(1, "shop", 2)] {
+        ledger.offer(offered).unwrap();
+    }
+    drop(ledger);
+    let ledger = Ledger::open(&path).unwrap();
+    assert!(has("leaving-mark") && ledger.needs_purge());
+    assert_eq!(ledger.secrets_of(&leaving.app), Purge::Pending);
+    ledger.purge().unwrap();
+    assert!(!has("leaving-mark") && has("staying-mark") && !ledger.needs_purge());
+    assert_eq!(ledger.secrets_of(&leaving.app), Purge::Purged);
+    assert_eq!(ledger.secrets_of(&staying.app), Purge::HasCopy);
+    // Later offers go into the new file, and the deletion still refuses older assignments.
+    let later = assignment_of(3, "wiki", 1, false);
+    ledger.offer(&later).unwrap();
+    drop(ledger);
+    let ledger = Ledger::open(&path).unwrap();
+    assert_eq!(ledger.get(&later.uid), Some(later));
+    assert_eq!(ledger.get(&staying.uid), Some(staying));
+    assert!(matches!(ledger.offer(&leaving).unwrap(), Offer::Stale(_)));
+}
+
+#[test]
+fn only_jobs_with_secrets_need_a_purge_and_only_their_namespace_waits_for_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let ledger = Ledger::open(&dir.path().join("site.redb")).unwrap();
+    ledger.purge().unwrap();
+    ledger.offer(&assignment_of(1, "job_a", 1, false)).unwrap();
+    ledger.offer(&removal(1, "job_a", 2)).unwrap();
+    assert!(!ledger.needs_purge());
+    let (objects, other) = (plain::app_of("default"), plain::app_of("other"));
+    let job = with_secret(assignment_of(2, "job_b", 3, false), "mark");
+    ledger.offer(&job).unwrap();
+    assert_eq!(ledger.secrets_of(&objects), Purge::HasCopy);
+    assert!(!ledger.needs_purge());
+    ledger.offer(&removal(2, "job_b", 4)).unwrap();
+    assert_eq!(ledger.secrets_of(&objects), Purge::Pending);
+    assert_eq!(ledger.secrets_of(&other), Purge::Purged);
+    assert!(ledger.needs_purge());
+}
+
+#[test]
+fn a_purge_that_cannot_write_its_file_stops_no_offer() {
+    let dir = tempfile::tempdir().unwrap();
+    let ledger = Ledger::open(&dir.path().join("site.redb")).unwrap();
+    std::fs::create_dir(dir.path().join("site.new")).unwrap();
+    assert!(ledger.purge().is_err() && ledger.needs_purge());
+    let offered = ledger.offer(&assignment(1, false));
+    assert_eq!(offered.unwrap(), Offer::Accepted);
+}

@@ -16,6 +16,7 @@ mod movers;
 mod origins;
 mod outbox;
 mod power;
+mod purges;
 pub(crate) mod secrets;
 mod storage;
 mod tenancy;
@@ -59,6 +60,7 @@ use self::origins::Origins;
 use self::outbox::Outbox;
 pub use self::power::Levers;
 use self::power::Power;
+use self::purges::Purges;
 use self::storage::Storage;
 use self::tenancy::Tenancies;
 use crate::ledger::Ledger;
@@ -179,6 +181,7 @@ pub struct Agent {
     movers: Arc<Movers>,
     pub copies: Arc<Copies>,
     pub tenancies: Arc<Tenancies>,
+    pub purges: Arc<Purges>,
 }
 
 impl std::fmt::Debug for Agent {
@@ -240,6 +243,7 @@ impl Agent {
         );
         Self {
             tenancies: Tenancies::new(&context, config.site.open),
+            purges: Purges::new(&context),
             context,
             outbox,
             holder,
@@ -288,6 +292,7 @@ impl Agent {
         controller::start(catalog, &self.holder);
         tasks.spawn("shedding", self.capacity.clone().follow_limit());
         tasks.spawn("outbox", self.outbox.clone().send_reports());
+        tasks.spawn("purges", self.purges.clone().follow());
         tasks.spawn("leases", self.leases.clone().keep_leases());
     }
 

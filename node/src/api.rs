@@ -261,6 +261,7 @@ fn guarded_routes(way: Way) -> Routes {
         (WHY, get(plan::why)),
         (REVISIONS, get(revisions::list).post(undo::undo)),
         (TRAFFIC, get(traffic::show)),
+        (secrets::removal::PATH, post(secrets::removal::ask)),
         (savings::PATH, get(savings::report)),
         (savings::OF_SITE, get(savings::site)),
         (status::FINISH, post(status::finish_upgrade)),

@@ -169,6 +169,9 @@ fn right_for_path(request: &Request) -> Wanted {
         Some(WHY | REVISIONS | TRAFFIC) => {
             Wanted::new("get", GROUP, "applications").of(&part(3), &part(4))
         }
+        Some(super::secrets::removal::PATH) => {
+            Wanted::new("patch", GROUP, "applications").of(&part(3), &part(4))
+        }
         Some(work::LIST) => work::listing(JobKind::Job, &part(3)),
         Some(work::ONE) => {
             let app = app_of_job(&part(3), &part(4));

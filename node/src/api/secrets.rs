@@ -1,5 +1,7 @@
 //! Requests for Secrets and Applications, whose values the catalog may have encrypted.
 
+pub(super) mod removal;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 

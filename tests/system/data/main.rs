@@ -12,6 +12,7 @@ mod maintenance;
 mod movers;
 mod recovery;
 mod release;
+mod residency;
 mod sealed;
 mod snapshots;
 mod storage;

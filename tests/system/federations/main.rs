@@ -54,6 +54,7 @@ mod round_trips;
 mod savings;
 mod sealed;
 mod sealed_accidents;
+mod secrets;
 mod selectors;
 mod several;
 mod simulate;

@@ -1,4 +1,4 @@
-//! The requests and answers about the recovery key of the federation.
+//! The requests and answers about the recovery key of the federation, and the Secrets under it.
 
 use krake_model::NodeId;
 use serde::{Deserialize, Serialize};
@@ -36,6 +36,22 @@ pub struct Recovered {
     pub holders: Vec<String>,
     /// Why its Secrets have not come back.
     pub problem: Option<String>,
+}
+
+/// How far the excluded sites are with removing the readable Secrets of an application.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Removal {
+    /// The sites that its constraints on `country` and `operator` exclude.
+    pub excluded: Vec<String>,
+    /// What is not done yet.
+    pub waits_for: Option<String>,
+    /// Why waiting would not help.
+    pub problem: Option<String>,
+    /// The value of `since` for the next request, once the nodes were asked to purge their disks.
+    pub since: Option<u64>,
+    /// What excluded sites may still have, although all else is done.
+    pub remains: Vec<String>,
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 //! the plain objects of the namespace. This file has the write that both share.
 
 pub mod expose;
+mod secrets;
 pub mod set;
 mod settings;
 

@@ -49,6 +49,7 @@ pub(super) const ROUTES: &[(&str, &str, &str)] = &[
     (REVISIONS, "GET", "veaf"),
     (REVISIONS, "POST", "eaf"),
     (TRAFFIC, "GET", "veaf"),
+    (crate::api::secrets::removal::PATH, "POST", "eaf"),
     // The site of `s` does not exist here, so that user may list no applications.
     (savings::PATH, "GET", "veaf"),
     (site_jobs::PATH, "GET", ALL),

@@ -186,6 +186,10 @@ pub async fn run(session: &Session, arguments: &SetArgs) -> Outcome {
     if common.wait {
         await_jobs(session, &target.namespace, &jobs, &deadline).await?;
     }
+    // Each call makes all nodes write a snapshot, so other settings do not ask for it.
+    if common.wait && (!settings.require.is_empty() || *settings == Settings::default()) {
+        super::secrets::await_removal(session, &target, &deadline).await?;
+    }
     if common.wait && has_pods(&app) && settings.sites.is_some() {
         let app = read(session, &target).await?;
         let sites = app

@@ -120,9 +120,9 @@ async fn open_backend(
 fn labels(config: &Config) -> sealed::Labels {
     let site = json!({"metadata": {"name": config.site.name}, "spec": config.site_record()});
     let of_backend = |backend: &BackendConfig| {
-        let mut labels = krake_spec::site::labels_of(&site);
+        let mut labels = krake_spec::site::stated_labels(&site);
         labels.extend(backend.labels.clone());
-        (backend.name.clone(), labels)
+        (backend.name.clone(), krake_spec::site::with_derived(labels))
     };
     config.backends.iter().map(of_backend).collect()
 }

@@ -182,8 +182,7 @@ fn way_out(parts: &ApiParts, application: &Value, job: &Value, site: &str) -> St
         .iter()
         .filter_map(Value::as_str);
     let require = Vec::from_iter(of_namespace.chain(JobSettings::of(job).require()));
-    let (seals, namespace) = (&parts.federation.seals, application.view().namespace());
-    let holders = seals.holders(&parts.federation.catalog, namespace);
+    let imposed = parts.federation.imposed(application.view().namespace());
     let fits = |other: &&SiteState| {
         let has = |device| {
             other
@@ -196,9 +195,9 @@ fn way_out(parts: &ApiParts, application: &Value, job: &Value, site: &str) -> St
             parsed.is_ok_and(|one| one.check(&other.labels, &other.metrics).is_ok())
         };
         other.target.site != site
-            && holders
+            && imposed
                 .iter()
-                .all(|all| all.contains_key(&other.target.site))
+                .all(|rule| rule.check(&other.labels, &other.metrics).is_ok())
             && !(other.is_silent() || other.cordoned)
             && needs.kinds.iter().all(|kind| other.kinds.contains(kind))
             && needs.largest.fits(

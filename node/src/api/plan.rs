@@ -481,10 +481,7 @@ fn question(parts: &ApiParts, stored: Option<Value>, object: Value) -> Option<Qu
         federation.definitions(),
     );
     let mut resolved = validate(&spec, &app.namespace, &definitions, &parts.defaults).ok()?;
-    krake_node_catalog::sealed::confine(
-        &mut resolved.0,
-        federation.seals.sites(catalog, &app.namespace),
-    );
+    federation.confine(&app.namespace, &mut resolved.0.require);
     let trigger = if changes(stored.as_ref(), &spec) {
         Trigger::SpecChanged
     } else {

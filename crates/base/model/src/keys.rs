@@ -80,8 +80,11 @@ keys! {
             "it [may be stopped](../jobs.md#the-order-of-jobs), and waits again",
         WITH_NAMESPACE("krake.dev/with-namespace", "plain Job", User(Flag)):
             "it [runs at the site of its namespace](jobs.md#which-jobs-stay-with-their-namespace)",
-        REQUIRE("krake.dev/require", "plain Job", User(Text("constraints, with commas"))):
-            "it runs only where they hold, [beside those of its namespace](jobs.md#constraints-of-one-job)",
+        REQUIRE("krake.dev/require", "plain Job, Namespace",
+            User(Text("constraints, with commas"))):
+            "[that Job](jobs.md#constraints-of-one-job), or [all in the \
+            namespace](../operate/customers.md#restrict-a-namespace-to-some-sites), runs only \
+            where they hold",
         SPLIT("krake.dev/split", "plain Indexed Job", User(Flag)):
             "whether it [may run at several sites](jobs.md#arrays)",
         FINISH_WITHIN("krake.dev/finish-within", "Job, CronJob", User(Time)):

@@ -116,7 +116,7 @@ pub struct SiteRecord {
     /// The operator's labels, for use in constraints.
     ///
     /// Constraints also see the built-in labels `site`, `operator`, `country` (also as `location`),
-    /// `place` and `grid-zone`. An operator's label replaces a built-in one of the same name.
+    /// `eu`, `place` and `grid-zone`. An operator's label replaces a built-in one of the same name.
     pub labels: BTreeMap<String, String>,
 }
 

@@ -25,6 +25,8 @@ use thiserror::Error;
 
 /// The largest length of a constraint, in bytes.
 pub const CONSTRAINT_BYTES_MAX: usize = 1024;
+/// Follows a constraint in a message, if its user cannot change it.
+const OF_NAMESPACE: &str = " (set for the namespace)";
 
 /// How a metric's raw value is compared with a number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -78,6 +80,8 @@ pub enum Constraint {
         wanted: bool,
         /// The values to compare with.
         values: Vec<String>,
+        /// Whether an administrator has set it for the namespace.
+        of_namespace: bool,
     },
     /// A constraint on the raw value of a site's metric.
     Metric {
@@ -112,6 +116,7 @@ impl fmt::Display for Constraint {
                 key,
                 wanted,
                 values,
+                ..
             } => match (&values[..], wanted) {
                 ([value], true) => write!(f, "{key} = {value}"),
                 ([value], false) => write!(f, "{key} != {value}"),
@@ -143,11 +148,15 @@ impl Constraint {
                 key,
                 wanted,
                 values,
-            } => match labels.get(key) {
-                None => Err(format!("`{self}`: it has no label {key}")),
-                Some(value) if values.contains(value) == *wanted => Ok(()),
-                Some(value) => Err(format!("`{self}`: {key} is {value}")),
-            },
+                of_namespace,
+            } => {
+                let origin = if *of_namespace { OF_NAMESPACE } else { "" };
+                match labels.get(key) {
+                    None => Err(format!("`{self}`{origin}: it has no label {key}")),
+                    Some(value) if values.contains(value) == *wanted => Ok(()),
+                    Some(value) => Err(format!("`{self}`{origin}: {key} is {value}")),
+                }
+            }
             Self::Metric {
                 name,
                 comparison,
@@ -324,6 +333,7 @@ impl<'a> Parser<'a> {
                 key,
                 wanted: comparison == Comparison::Equal,
                 values: vec![value],
+                of_namespace: false,
             });
         }
         if !metrics.contains_key(&key) {
@@ -420,7 +430,32 @@ impl<'a> Parser<'a> {
             key,
             wanted,
             values,
+            of_namespace: false,
         })
+    }
+}
+
+/// Reads a constraint that an administrator has set for a namespace. It always names a label. One
+/// that cannot be read holds nowhere.
+pub fn of_namespace(text: &str) -> Constraint {
+    let mut parsed = parse(text, &BTreeMap::new()).unwrap_or_else(|_| {
+        Constraint::Unsupported(format!(
+            "`{text:.100}`{OF_NAMESPACE} is not a constraint on a label: an administrator has to correct it"
+        ))
+    });
+    if let Constraint::Label { of_namespace, .. } = &mut parsed {
+        *of_namespace = true;
+    }
+    parsed
+}
+
+/// Adds the constraints that a user cannot remove to those of an application. They replace equal
+/// ones, so that messages name their origin.
+pub fn narrow(require: &mut Vec<Constraint>, imposed: &[Constraint]) {
+    for constraint in imposed {
+        let text = constraint.to_string();
+        require.retain(|own| own.to_string() != text);
+        require.push(constraint.clone());
     }
 }
 
@@ -624,5 +659,17 @@ mod tests {
                 prop_assert_eq!(again, Ok(constraint));
             }
         }
+    }
+
+    #[test]
+    fn a_constraint_of_a_namespace_names_its_origin_and_holds_nowhere_if_it_is_unreadable() {
+        let labels = BTreeMap::from([("country".to_owned(), "FR".to_owned())]);
+        let none = BTreeMap::new();
+        let mut require = vec![parse("country is DE", &BTreeMap::new()).unwrap()];
+        narrow(&mut require, &[of_namespace("country = DE")]);
+        let failures = Vec::from_iter(require.iter().map(|it| it.check(&labels, &none)));
+        let expected = "`country = DE` (set for the namespace): country is FR";
+        assert_eq!(failures, [Err(expected.to_owned())]);
+        assert!(of_namespace("country in (").check(&labels, &none).is_err());
     }
 }

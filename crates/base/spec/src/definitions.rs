@@ -19,8 +19,9 @@ pub const LOAD: &str = "load";
 /// Metrics that an operator may define beside the built-in ones. All nodes keep them in memory.
 pub const METRICS_MAX: usize = 256;
 /// Labels that every site has. A metric of the same name would change what constraints mean.
-const LABELS: [&str; 6] = [
+const LABELS: [&str; 7] = [
     "site",
+    "eu",
     "operator",
     "country",
     "location",

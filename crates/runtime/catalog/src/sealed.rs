@@ -17,8 +17,6 @@ use krake_seal::custody::Custody;
 use krake_seal::recovery::{Mark, accept_command};
 use krake_seal::seal::{Holders, Seal};
 use krake_seal::signed::{Signed, Signer};
-use krake_spec::ResolvedPolicy;
-use krake_spec::constraint::Constraint;
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
@@ -206,15 +204,4 @@ impl Seals {
 pub fn recorded(catalog: &Catalog, namespace: &str) -> Option<Signed> {
     let entry = catalog.entry(&records::seal_key(namespace))?;
     serde_json::from_slice(&entry.value).ok()
-}
-
-/// Allows only these holders, if there are any. That spares refusals: the holders enforce it.
-pub fn confine(policy: &mut ResolvedPolicy, sites: Vec<String>) {
-    policy
-        .require
-        .extend((!sites.is_empty()).then(|| Constraint::Label {
-            key: "site".to_owned(),
-            wanted: true,
-            values: sites,
-        }));
 }

@@ -16,8 +16,9 @@ use krake_gossip::Network;
 use krake_model::{AppKey, Genesis, NodeId, Revision};
 use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::kinds::spec_of;
-use krake_node_catalog::records;
+use krake_node_catalog::{records, tenants};
 use krake_node_catalog::sealed::{Seals, Verified};
+use krake_spec::constraint::{self, Constraint};
 use krake_spec::definitions::Definitions;
 use krake_spec::metrics_of;
 use parking_lot::Mutex;
@@ -70,6 +71,27 @@ impl Federation {
     /// Reads an application, and verifies its seal: see [`Seals::read`].
     pub fn application<T>(&self, app: &AppKey, read: impl Fn(&Verified<'_>) -> T) -> T {
         self.seals.read(&self.catalog, app, read)
+    }
+
+    /// The constraints of all applications and Jobs of a namespace, which its users cannot remove:
+    /// those of its administrators, and that only the holders of its seal run it. The latter only
+    /// spares refusals, because the holders enforce it.
+    pub fn imposed(&self, namespace: &str) -> Vec<Constraint> {
+        let holders = self.seals.sites(&self.catalog, namespace);
+        let sealed = (!holders.is_empty()).then(|| Constraint::Label {
+            key: "site".to_owned(),
+            wanted: true,
+            values: holders,
+            of_namespace: false,
+        });
+        let texts = tenants::constraints_of(&self.catalog, namespace);
+        let set = texts.iter().map(|text| constraint::of_namespace(text));
+        set.chain(sealed).collect()
+    }
+
+    /// Adds [`Self::imposed`] to the constraints of an application.
+    pub fn confine(&self, namespace: &str, require: &mut Vec<Constraint>) {
+        constraint::narrow(require, &self.imposed(namespace));
     }
 
     /// The metrics that the federation defines at present, by name.

@@ -6,11 +6,12 @@ use std::time::Duration;
 use futures::future::OptionFuture;
 use krake_consensus::{Batch, Change, Entry};
 use krake_model::decision::Target;
-use krake_model::{AppKey, GroupId, Revision};
+use krake_model::keys::REQUIRE;
+use krake_model::{AppKey, GroupId, Revision, Viewed as _};
 use krake_node_catalog::clock::steady_now;
 use krake_node_catalog::controller::{self, Queue, Reconciler, Requeue};
 use krake_node_catalog::records::{self, APPLICATIONS, CopyReport, ReportedState, app_of_key};
-use krake_node_catalog::volumes;
+use krake_node_catalog::{level, volumes};
 use krake_node_federation::federation::Federation;
 use krake_owner::bursts::Load;
 use krake_spec::Defaults;
@@ -32,6 +33,8 @@ use super::writes::write_tombstone;
 const RELEASE_PAUSE: Duration = Duration::from_secs(1);
 /// Prefix of the sites' records.
 const SITES: &str = "sites/";
+/// Prefix of the Namespace objects.
+const NAMESPACES: &str = "namespaces/";
 /// Prefixes of what defines the metrics and the defaults for applications.
 const DEFINITIONS: [&str; 2] = ["metrics/", "placementdefaults/"];
 /// How often the owner checks which members are silent.
@@ -298,6 +301,8 @@ impl Reconciler for Owner {
         records::DEPARTED,
         records::GATEWAYS,
         records::SEALS,
+        NAMESPACES,
+        level::KEY,
         DEFINITIONS[0],
         DEFINITIONS[1],
     ];
@@ -346,8 +351,9 @@ impl Reconciler for Owner {
             }
             if DEFINITIONS
                 .iter()
-                .chain([&records::GATEWAYS, &records::SEALS])
+                .chain([&records::GATEWAYS, &records::SEALS, &level::KEY])
                 .any(|prefix| batch.touches(prefix))
+                || batch.changes.iter().any(changes_constraints)
             {
                 self.change(|owned| owned.decide_all(true));
             }
@@ -431,6 +437,16 @@ struct WatchedAnnotations {
     start_now: Value,
     #[serde(rename = "krake.dev/priority")]
     priority: Value,
+}
+
+/// Whether a change gives a namespace other constraints.
+fn changes_constraints(change: &Change) -> bool {
+    let text = |entry: Option<&Entry>| {
+        let object = records::read::<Value>(&change.key, &entry?.value).ok()?;
+        object.view().annotation(REQUIRE).map(str::to_owned)
+    };
+    change.key.starts_with(NAMESPACES)
+        && text(change.previous.as_ref()) != text(change.entry.as_ref())
 }
 
 /// Whether a change affects a field that the owner reads.

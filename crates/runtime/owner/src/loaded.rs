@@ -13,7 +13,7 @@ use krake_node_catalog::{records, volumes};
 use krake_node_federation::federation::Federation;
 use krake_owner::slots::Slots;
 use krake_owner::{RevisionSummary, StoredApp};
-use krake_spec::constraint::Constraint;
+use krake_spec::constraint::{self, Constraint};
 use krake_spec::definitions::Definitions;
 use krake_spec::{Defaults, resolve};
 use krake_workload::jobs::JobSettings;
@@ -41,8 +41,8 @@ pub(super) struct Loaded {
     pub(super) is_released: bool,
     /// What the policy was resolved with.
     definitions: Arc<Definitions>,
-    /// The holders of its namespace, if that is sealed.
-    holders: Vec<String>,
+    /// The constraints that it has from its namespace.
+    imposed: Vec<Constraint>,
 }
 
 impl Loaded {
@@ -244,10 +244,10 @@ pub(super) fn load(
     let (group, key) = (catalog.group_of(app), records::app_key(app));
     let entry = catalog.get(group, &key)?;
     let definitions = federation.definitions();
-    let holders = federation.seals.sites(catalog, &app.namespace);
+    let imposed = federation.imposed(&app.namespace);
     let is_unchanged = |before: &Loaded| {
         before.entry.modified == entry.modified
-            && before.holders == holders
+            && before.imposed == imposed
             && Arc::ptr_eq(&before.definitions, &definitions)
     };
     // Most writes of an Application leave its Placement as it is.
@@ -275,7 +275,7 @@ pub(super) fn load(
             .require
             .insert(0, Constraint::Unsupported(unsupported(&error)));
     }
-    krake_node_catalog::sealed::confine(&mut policy, holders.clone());
+    constraint::narrow(&mut policy.require, &imposed);
     let mut app = read(federation, app, &object, &spec, (policy, needs))?;
     app.decision = decision;
     let is_released = app.deleting && !object.view().has_finalizer(FINALIZER);
@@ -287,7 +287,7 @@ pub(super) fn load(
         several: None,
         is_released,
         definitions,
-        holders,
+        imposed,
     }
     .read_rest(federation, group)
 }

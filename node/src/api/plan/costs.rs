@@ -102,7 +102,8 @@ fn displaced_jobs(parts: &ApiParts, question: &Question) -> Vec<DisplacedJob> {
         let mut spec = inherited.spec(job, Some(&child));
         spec["source"] = child["spec"]["source"].clone();
         let spec = ApplicationSpec::deserialize(&spec).ok()?;
-        let resolved = validate(&spec, namespace, &definitions, &parts.defaults).ok()?;
+        let mut resolved = validate(&spec, namespace, &definitions, &parts.defaults).ok()?;
+        federation.confine(namespace, &mut resolved.0.require);
         let (app, _) = planned(parts, &key, Some(&child), &spec, resolved);
         let (to, waits) = match supposed.decide_job(&app)? {
             Displacement::Moves(to) => (Some(to.site), false),

@@ -6,14 +6,15 @@ use std::sync::Arc;
 use krake_access::identity::NodeApi;
 use krake_model::{GroupId, NodeId, Revision};
 use krake_node_catalog::kinds::{METRICS, PLACEMENT_DEFAULTS, views};
-use krake_node_catalog::{records, restart};
+use krake_node_catalog::{level, records, restart};
 use krake_spec::definitions::Definitions;
 
 use super::sites::{CommittedSite, committed_site};
 use super::{Federation, metrics};
 
 /// The beginnings of all keys that [`Committed`] is read from.
-const SOURCES: [&str; 8] = [
+const SOURCES: [&str; 9] = [
+    level::KEY,
     "sites/",
     "nodes/",
     records::MEMBERS,
@@ -63,7 +64,7 @@ impl Federation {
                 .read_all(&records::objects("sites", ""))
                 .into_iter()
                 .filter_map(|(_, object, _)| committed_site(&object))
-                .map(|site| site.with_gateways(&self.catalog))
+                .map(|site| site.completed(&self.catalog))
                 .collect();
             let members = self.catalog.members();
             let nodes = self.catalog.read_all(&records::objects("nodes", "").view());

@@ -11,10 +11,11 @@ use krake_model::legacy::{self, Marker};
 use krake_model::real_names::RealNames;
 use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::kinds::views;
+use krake_node_catalog::level;
 use krake_node_catalog::records::{self, GatewayRecord};
 use krake_placement::decide::SiteState;
 use krake_spec::place::Position;
-use krake_spec::site::{labels_of, position_of};
+use krake_spec::site::{position_of, stated_labels, with_derived};
 use serde_json::Value;
 
 use super::metrics::Measured;
@@ -26,6 +27,9 @@ pub struct CommittedSite {
     pub(super) name: String,
     pub(super) node: NodeId,
     labels: BTreeMap<String, String>,
+    /// Whether it has derived labels. An owner of the last release lacks them, and would move
+    /// applications back.
+    derives_labels: bool,
     pub(super) cordoned: bool,
     pub(super) draining: bool,
     pub(super) leaving: bool,
@@ -54,16 +58,21 @@ impl CommittedSite {
                 .cloned()
                 .unwrap_or_default(),
         );
-        labels
+        match self.derives_labels {
+            true => with_derived(labels),
+            false => labels,
+        }
     }
 
-    pub(super) fn with_gateways(self, catalog: &Catalog) -> Self {
+    /// Adds what the catalog has outside the Site object.
+    pub(super) fn completed(self, catalog: &Catalog) -> Self {
         let gateways = self.kinds.keys().filter_map(|backend| {
             let (record, _) = catalog.read(&records::gateway_key(&self.node, backend))?;
             Some((backend.clone(), record))
         });
         Self {
             gateways: gateways.collect(),
+            derives_labels: level::is_newest(catalog),
             ..self
         }
     }
@@ -86,7 +95,8 @@ pub(super) fn committed_site(object: &Value) -> Option<CommittedSite> {
         position: position_of(object),
         gateways: BTreeMap::new(),
         node: spec.node?,
-        labels: labels_of(object),
+        labels: stated_labels(object),
+        derives_labels: false,
         cordoned: spec.is_cordoned(),
         draining: spec.draining,
         leaving: metadata.is_deleted(),
@@ -218,6 +228,17 @@ pub(super) mod tests {
         assert_eq!(label("default", "arch"), None);
         assert_eq!(label("arm", "country").as_deref(), Some("SE"));
         assert_eq!(label("arm", "arch").as_deref(), Some("arm64"));
+    }
+
+    #[test]
+    fn eu_follows_the_country_of_each_backend_from_the_newest_level_on() {
+        let mut site = committed(|site| {
+            site["spec"]["backends"] = json!({"default": {}, "far": {"labels": {"country": "SE"}}});
+        });
+        assert!(!site.labels_of("far").contains_key("eu"));
+        site.derives_labels = true;
+        assert_eq!(site.labels_of("default")["eu"], "false");
+        assert_eq!(site.labels_of("far")["eu"], "true");
     }
 
     #[test]

@@ -83,8 +83,10 @@ impl Checks {
             Class::Definition => self.require_unused(name, "Delete them first").await,
             Class::Access => rbac::built_in(kind, name),
             Class::Namespace => {
-                // Its users must not end a suspension by creating the namespace again.
-                let caller = Caller::current().filter(|_| tenants::suspension(object).is_some());
+                // Its users must not end a suspension or a constraint by creating it again.
+                let is_restricted = tenants::suspension(object).is_some()
+                    || object.view().has(krake_model::keys::REQUIRE);
+                let caller = Caller::current().filter(|_| is_restricted);
                 caller.map_or(Ok(()), |it| it.require(&Wanted::new("update", "", QUOTAS)))?;
                 self.namespace_deletion(name)
             }

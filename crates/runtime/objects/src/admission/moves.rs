@@ -104,6 +104,13 @@ fn check_pin(federation: &Federation, write: &Write<'_>) -> Result<(), Cause> {
         );
         return Err(Cause::new("spec.placement.pin.site", message));
     }
+    // The Application of a Job only inherits its pin.
+    if !app.is_job()
+        && let Some(why) = super::policy::exclusion(federation, &app.namespace, site)
+    {
+        let message = format!("the site {site} is excluded by {why}");
+        return Err(Cause::new("spec.placement.pin.site", message));
+    }
     let active = status
         .copies
         .iter()

@@ -1,14 +1,16 @@
-//! What administrators have set for a namespace: its LimitRanges, its quota of devices, and its
-//! suspension.
+//! What administrators have set for a namespace: its LimitRanges, its quota of devices, its
+//! constraints, and its suspension.
 
 use std::collections::BTreeSet;
 
 use krake_access::quota::ranges::Ranges;
 use krake_kube_api::{ApiError, Cause};
 use krake_model::Viewed as _;
-use krake_model::keys::{DOMAINS, SUSPENDED};
+use krake_model::keys::{DOMAINS, REQUIRE, SUSPENDED};
 use krake_node_catalog::kinds::access::LIMIT_RANGES;
 use krake_node_catalog::{level, records, tenants};
+use krake_spec::constraint::{self, Constraint};
+use krake_workload::jobs::{JobSettings, REQUIRE_MAX};
 use krake_workload::possible::Content;
 use krake_workload::restricted::{self, Field};
 use krake_workload::{machines, title};
@@ -20,7 +22,7 @@ use crate::stored;
 /// Whether a write of a Namespace changes what only administrators may.
 pub(super) fn changes_standing(write: &Write<'_>) -> bool {
     let [old, new] = [write.before(), write.object].map(|it| it.view());
-    [SUSPENDED, DOMAINS]
+    [SUSPENDED, DOMAINS, REQUIRE]
         .iter()
         .any(|key| old.annotation(key) != new.annotation(key))
 }
@@ -33,7 +35,9 @@ fn newest_feature(write: &Write<'_>) -> Option<&'static str> {
     match write.class() {
         Class::Access if write.kind.plural == LIMIT_RANGES => Some("a LimitRange"),
         Class::Site if old["spec"]["closedAt"] != new["spec"]["closedAt"] => Some("closing a site"),
-        Class::Namespace if changes_standing(write) => Some("a suspension or a grant"),
+        Class::Namespace if changes_standing(write) => {
+            Some("a suspension, a grant or a constraint of a namespace")
+        }
         Class::Application if names_sources(new) => Some("`allowFrom`"),
         _ => None,
     }
@@ -47,6 +51,26 @@ impl Checks {
         all.into_iter().map(|(_, range, _)| range).collect()
     }
 
+    /// The fault in the constraints of a Namespace, if a write changes them.
+    fn wrong_constraint(&self, write: &Write<'_>) -> Option<Cause> {
+        let text = write.object.view().annotation(REQUIRE)?;
+        (write.before().view().annotation(REQUIRE) != Some(text)).then_some(())?;
+        let all = JobSettings::of(write.object).require();
+        let definitions = self.federation.definitions();
+        let wrong = |text: &&str| match constraint::parse(text, &definitions) {
+            Ok(Constraint::Label { .. }) => None,
+            Ok(_) => Some(format!(
+                "`{text:.100}` names a metric, and a namespace takes only constraints on labels"
+            )),
+            Err(error) => Some(format!("`{text:.100}`: {error}")),
+        };
+        let why = match (1..=REQUIRE_MAX).contains(&all.len()) {
+            true => all.iter().find_map(wrong)?,
+            false => format!("must have 1 to {REQUIRE_MAX} constraints, such as `eu = true`"),
+        };
+        Some(Cause::new(format!("metadata.annotations[{REQUIRE}]"), why))
+    }
+
     /// Checks a write against the settings of its namespace, and adds their defaults.
     pub(super) fn tenancy(&self, write: &mut Write<'_>) -> Result<(), ApiError> {
         let (catalog, namespace) = (self.catalog(), &write.namespace().to_owned());
@@ -54,6 +78,9 @@ impl Checks {
             return forbid(newest_feature(write).map(|feature| {
                 format!("{feature} needs level {} of the federation: upgrade all nodes, and run `krakectl upgrade finish`", level::NEWEST)
             }));
+        }
+        if write.class() == Class::Namespace {
+            return write.refuse(self.wrong_constraint(write));
         }
         let is_workload = matches!(
             write.class(),

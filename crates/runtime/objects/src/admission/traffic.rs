@@ -248,6 +248,7 @@ pub(crate) fn prospect(federation: &Federation, app: &AppKey, spec: &Application
         .iter()
         .filter_map(|text| constraint::parse(text, moment.definitions()).ok());
     let require: Vec<Constraint> = require
+        .chain(federation.imposed(&app.namespace))
         .filter(|one| matches!(one, Constraint::Label { .. }))
         .collect();
     let is_allowed = |site: &&SiteState| {

@@ -68,7 +68,10 @@ impl Checks {
                 }
             }
             Class::Definition => of_spec.extend(definitions::warning(object)),
-            Class::Namespace => warnings = super::tenancy::warnings(old, object),
+            Class::Namespace => {
+                warnings = super::tenancy::warnings(old, object);
+                warnings.extend(super::policy::of_namespace(federation, old, object));
+            }
             _ => {}
         }
         of_spec.extend(of_restricted(old.unwrap_or(&Value::Null), object));

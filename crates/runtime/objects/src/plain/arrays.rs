@@ -77,13 +77,14 @@ impl Arrays<'_> {
             ApplicationSpec::deserialize(&child["spec"]).ok()?,
             self.federation.moment(),
         );
-        let resolved = validate(
+        let mut resolved = validate(
             &spec,
             self.namespace,
             &self.federation.definitions(),
             self.defaults,
         )
         .ok()?;
+        (self.federation).confine(self.namespace, &mut resolved.0.require);
         let uid = AppUid::new(job.view().uid().parse().ok()?);
         let app = StoredApp::new(
             app_of_job(self.namespace, job.view().name()),

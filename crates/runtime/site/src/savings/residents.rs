@@ -117,7 +117,8 @@ impl Surroundings<'_> {
         let object = (self.federation).application(&app, |one| one.application().ok()?.cloned());
         let object = object.unwrap_or_default();
         let (spec, definitions) = (spec_of(&object).0, self.federation.definitions());
-        let (policy, needs, _) = resolve(&spec, &app.namespace, &definitions, self.defaults);
+        let (mut policy, needs, _) = resolve(&spec, &app.namespace, &definitions, self.defaults);
+        (self.federation).confine(&app.namespace, &mut policy.require);
         let needs = match payer {
             Payer::Pool(_) | Payer::Moved(..) => Needs {
                 resources: pod.requests,

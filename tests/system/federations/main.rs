@@ -12,6 +12,7 @@ mod catalog;
 mod charts;
 mod clients;
 mod consensus;
+mod constraints;
 mod continuation;
 mod contract;
 mod custom;

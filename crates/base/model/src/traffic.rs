@@ -90,8 +90,10 @@ pub fn pod_name(pod: &str, service: &str) -> String {
 pub struct Source {
     /// Its namespace in the federation, if it is in one.
     pub namespace: Option<String>,
-    /// Its application, if that is moving to or from this backend.
-    pub moving: Option<AppUid>,
+    /// Its application, if it belongs to one of its objects.
+    pub app: Option<AppUid>,
+    /// Whether that application is moving to or from this backend.
+    pub is_moving: bool,
 }
 
 /// A Service that has to exist at a backend, because applications that may call it run there.

@@ -1,6 +1,6 @@
 //! What the backend's gateway may dial, and which pods may call it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -15,7 +15,6 @@ use super::mirrors::{is_service, selector_of};
 use super::{Inner, KubernetesBackend};
 use crate::endpoints::Index;
 use crate::kubevirt::unchecked_port;
-use crate::ledger::ObjectRef;
 
 impl Inner {
     pub(super) async fn wiring(&self) -> Result<Wiring, BackendError> {
@@ -25,7 +24,8 @@ impl Inner {
         let moving: BTreeSet<AppUid> = self.diversions.lock().elsewhere.clone();
         let (mut services, mut namespaces) = (Vec::new(), self.moving.lock().places());
         let receivers = self.moving.lock().receivers();
-        let mut owners = Vec::<(AppUid, String, ObjectRef)>::new();
+        // The objects that may have pods, by their namespace and name.
+        let mut owners = HashMap::<(String, String), Vec<(AppUid, String)>>::new();
         let mut unchecked = Vec::new();
         for known in self.known.lock().values() {
             let (ledger, uid) = (&known.ledger, known.ledger.uid);
@@ -42,12 +42,12 @@ impl Inner {
                 namespaces.insert(ledger.namespace.clone(), ledger.app.namespace.clone());
             }
             let objects = ledger.objects.iter();
-            if moving.contains(&uid) {
-                owners.extend(
-                    objects
-                        .clone()
-                        .map(|object| (uid, ledger.namespace.clone(), object.clone())),
-                );
+            for object in objects.clone() {
+                if !["Service", "ConfigMap", "Secret"].contains(&&*object.kind) {
+                    let key = (ledger.namespace.clone(), object.name.clone());
+                    let namesakes = owners.entry(key).or_default();
+                    namesakes.push((uid, object.kind.clone()));
+                }
             }
             for object in
                 objects.filter(|object| is_service(object) && known.deleting_since.is_none())
@@ -84,9 +84,7 @@ impl Inner {
             }
             for (key, pod) in addressed {
                 let (namespace, name) = key.split_once('/').unwrap_or_default();
-                let placed = pods
-                    .get(namespace, name)
-                    .filter(|_| !owners.is_empty() || !unchecked.is_empty());
+                let placed = pods.get(namespace, name);
                 let machine = unchecked.iter().find(|(_, place, machine, _)| {
                     placed.is_some_and(|pod| pod.is_of(place, MACHINE, machine))
                 });
@@ -96,12 +94,16 @@ impl Inner {
                         .insert(id.clone(), SocketAddr::new(*ip, *port));
                     (wiring.endpoints.values_mut()).for_each(|all| all.retain(|at| at.ip() != *ip));
                 }
-                let owner = owners.iter().find(|(_, place, object)| {
-                    placed.is_some_and(|pod| pod.is_of(place, &object.kind, &object.name))
+                let app = placed.and_then(|pod| {
+                    pod.owner_names().find_map(|name| {
+                        let mut all = owners.get(&(namespace.into(), name.into()))?.iter();
+                        Some(all.find(|(_, kind)| pod.is_of(namespace, kind, name))?.0)
+                    })
                 });
                 let source = Source {
                     namespace: namespaces.get(namespace).cloned(),
-                    moving: owner.map(|(uid, ..)| *uid),
+                    app,
+                    is_moving: app.is_some_and(|uid| moving.contains(&uid)),
                 };
                 wiring.sources.extend(
                     pod.addresses

@@ -363,6 +363,12 @@ impl Placed {
         self.footprint.is_of(namespace, kind, name)
     }
 
+    /// The names for which [`Self::is_of`] may hold.
+    pub fn owner_names(&self) -> impl Iterator<Item = &str> {
+        let own = self.footprint.owner.1.as_str();
+        std::iter::once(own).chain(own.rsplit_once('-').map(|(above, _)| above))
+    }
+
     pub(super) const fn footprint(&self) -> &Arc<Footprint> {
         &self.footprint
     }

@@ -471,8 +471,11 @@ impl Peer {
                 if !is_allowed && let Some(namespace) = id.split('/').next() {
                     (gateway.intruded.lock()).insert(namespace.to_owned(), Instant::now());
                 }
+                let passes_on = onward != Onward::No;
+                let is_excluded = |routes: &Routes| !routes.may_take(&id, &self.name, passes_on);
+                let is_within_bounds = !is_excluded(&gateway.routes());
                 let hops = match onward {
-                    _ if slot.is_none() || !is_allowed => Vec::new(),
+                    _ if slot.is_none() || !is_allowed || !is_within_bounds => Vec::new(),
                     Onward::No => gateway.hops(&id, Scope::Local),
                     Onward::To(name) => vec![Hop::Gateway(name.into(), Onward::No)],
                     Onward::Anywhere if *gateway.is_current.borrow() => {
@@ -480,7 +483,7 @@ impl Peer {
                             !matches!(hop, Hop::Gateway(_, Onward::To(_) | Onward::Anywhere))
                         };
                         gateway
-                            .hops(&id, Scope::Private)
+                            .hops(&id, Scope::Private(None))
                             .into_iter()
                             .filter(is_direct)
                             .collect()
@@ -492,6 +495,8 @@ impl Peer {
                     let why = format_args!("{} is no gateway of a holder of {id:?}", self.name);
                     gateway.fail(None, Cause::Forbidden.with(why));
                     cause = Some(Cause::Forbidden);
+                } else if !is_within_bounds {
+                    cause = Some(Cause::Forbidden);
                 }
                 for hop in hops {
                     match gateway.open(&id, &hop).await {
@@ -500,6 +505,7 @@ impl Peer {
                             return tokio::select! {
                                 ended = upstream.carry(&mut link, Vec::new(), None) => ended.then_some(()),
                                 () = gateway.withdrawn(&id), if !is_relay => None,
+                                () = gateway.until(is_excluded) => None,
                             };
                         }
                         Err(failure) => {

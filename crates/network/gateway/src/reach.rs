@@ -9,7 +9,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use krake_model::traffic::Protocol;
-use krake_traffic::routes::{Routes, Way, has_caller, of_group, split_group};
+use krake_traffic::routes::{Ends, Routes, Way, has_caller, of_group, split_group};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
@@ -33,6 +33,9 @@ pub(crate) const PODS_TRIED: usize = 3;
 /// only the group, and its clients share connections.
 const GROUPS: u16 = 1024;
 
+/// The detail of a failure that constraints on country or operator have caused.
+pub(crate) const EXCLUDED: &str = "a constraint excludes a gateway on its path";
+
 /// Spreads connections over pods and over relays.
 static TURN: AtomicUsize = AtomicUsize::new(0);
 
@@ -41,10 +44,20 @@ static TURN: AtomicUsize = AtomicUsize::new(0);
 pub(crate) enum Scope {
     /// Those that the application's constraints allow.
     Public,
-    /// All.
-    Private,
+    /// Those that the constraints on country and operator allow, also those of the calling pod if
+    /// that is at this backend.
+    Private(Option<IpAddr>),
     /// Only the copy at this backend.
     Local,
+}
+
+impl Scope {
+    fn ends<'a>(self, routes: &'a Routes, id: &str) -> Ends<'a> {
+        match self {
+            Self::Private(caller) => routes.ends(id, caller),
+            Self::Public | Self::Local => routes.ends(id, None),
+        }
+    }
 }
 
 /// The next step towards a copy.
@@ -52,6 +65,22 @@ pub(crate) enum Scope {
 pub(crate) enum Hop {
     Pod(SocketAddr),
     Gateway(Arc<str>, Onward),
+}
+
+impl Hop {
+    /// Whether this step from the gateway `own` shows a connection to no excluded gateway.
+    fn is_within(&self, ends: Ends<'_>, own: &str) -> bool {
+        let Self::Gateway(name, onward) = self else {
+            return true;
+        };
+        ends.may_end_at(own)
+            && match onward {
+                Onward::No => ends.may_end_at(name),
+                Onward::To(copy) => ends.may_relay(name) && ends.may_end_at(copy),
+                // The relay would choose a copy without knowing the caller.
+                Onward::Anywhere => ends.may_relay(name) && ends.caller.is_none(),
+            }
+    }
 }
 
 impl fmt::Display for Hop {
@@ -150,10 +179,12 @@ impl Gateway {
         if scope == Scope::Local {
             return pods().collect();
         }
+        let ends = scope.ends(&routes, id);
         let relay = |onward: Onward| {
             let mut linked = self.peers.linked();
             linked.retain(|peer| {
-                (scope == Scope::Private || !destination.excluded.contains(&peer.name))
+                (scope != Scope::Public || !destination.excluded.contains(&peer.name))
+                    && ends.may_relay(&peer.name)
                     && routes.may_pass_to(id, &peer.key)
             });
             let peer = linked.get(turn.checked_rem(linked.len())?)?;
@@ -182,6 +213,7 @@ impl Gateway {
             // The application may have moved since the node has last answered.
             hops.extend(relay(Onward::Anywhere));
         }
+        hops.retain(|hop| hop.is_within(ends, &routes.own));
         hops
     }
 
@@ -190,9 +222,23 @@ impl Gateway {
         if !has_caller(id) {
             return std::future::pending().await;
         }
+        self.until(|routes| routes.destination(id).is_none()).await;
+    }
+
+    /// Returns when a connection has to end, because constraints now exclude a gateway on its path.
+    pub(crate) async fn excluded(&self, id: &str, scope: Scope, hop: &Hop) {
+        if matches!(hop, Hop::Pod(_)) {
+            return std::future::pending().await;
+        }
+        self.until(|routes| !hop.is_within(scope.ends(routes, id), &routes.own))
+            .await;
+    }
+
+    /// Returns when something holds of the routes.
+    pub(crate) async fn until(&self, holds: impl Fn(&Routes) -> bool) {
         let mut routes = self.routes.subscribe();
-        // On the heap, because most connections never wait here.
-        let _ = Box::pin(routes.wait_for(|routes| routes.destination(id).is_none())).await;
+        // On the heap, because connections within a backend never wait here.
+        let _ = Box::pin(routes.wait_for(|routes| holds(routes))).await;
     }
 
     /// Tries one step.
@@ -248,6 +294,7 @@ impl Gateway {
     /// Why no step leads to a copy.
     fn dead_end(&self, id: &str, scope: Scope) -> Failure {
         let routes = self.routes();
+        let ends = scope.ends(&routes, id);
         let copies = routes
             .destination(id)
             .into_iter()
@@ -256,6 +303,9 @@ impl Gateway {
             .take(1)
             .find(|copy| **copy != routes.own && scope != Scope::Local)
         {
+            Some(copy) if !(ends.may_end_at(&routes.own) && ends.may_end_at(copy)) => {
+                Cause::Forbidden.with(EXCLUDED)
+            }
             Some(copy) => Cause::NoLink.with(format_args!("gateway {copy}")),
             None => Cause::NoReadyPod.into(),
         }

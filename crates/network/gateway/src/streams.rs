@@ -14,7 +14,7 @@ use tracing::info;
 
 use crate::failure::{Cause, Failure};
 use crate::meters::Metered;
-use crate::reach::{Scope, carried, for_client, public};
+use crate::reach::{EXCLUDED, Scope, carried, for_client, public};
 use crate::sockets::{self, Client};
 use crate::usage::app_of;
 use crate::{Gateway, identity, proxies, web};
@@ -46,12 +46,13 @@ async fn carry(
         let _slot = gateway.slots.take(id, 2).ok_or(Cause::Limit)?;
         let first_round = (scope, gateway.hops(id, scope));
         let reaching = gateway.reach(id, first_round, |hop| async move {
-            gateway.open(id, &hop).await
+            Ok((gateway.open(id, &hop).await?, hop))
         });
-        let upstream = Box::pin(reaching).await?;
+        let (upstream, hop) = Box::pin(reaching).await?;
         tokio::select! {
             is_complete = upstream.carry(&mut client, first, Some(&counted)) => Ok(is_complete),
             () = gateway.withdrawn(id) => Err(Cause::Forbidden.with("the offer has ended")),
+            () = gateway.excluded(id, scope, &hop) => Err(Cause::Forbidden.with(EXCLUDED)),
         }
     };
     let carried: Result<bool, Failure> = carrying.await;
@@ -179,11 +180,15 @@ pub(crate) async fn serve_pod(gateway: Arc<Gateway>, client: Client, key: Arc<st
         let caller = local.and_then(|local| local.pods.get(&address));
         let is_neighbour = caller == Some(&to.namespace);
         if let Some(caller) = caller.filter(|one| !is_neighbour && to.offered_to.contains(*one)) {
-            return Some((on_behalf_of(id, caller), Scope::Private));
+            return Some((on_behalf_of(id, caller), Scope::Private(Some(address))));
         }
         let is_own =
             is_neighbour && local.and_then(|local| local.moving.get(&address)) == Some(&to.app);
-        let scope = if is_own { Scope::Local } else { Scope::Private };
+        let scope = if is_own {
+            Scope::Local
+        } else {
+            Scope::Private(Some(address))
+        };
         (trusts || is_neighbour).then(|| (id.clone(), scope))
     });
     carry(

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use krake_model::AppKey;
 use krake_model::keys::OFFER_TO;
-use krake_model::plain::JOB_PREFIX;
+use krake_model::plain::{JOB_PREFIX, app_of};
 use krake_workload::calls::{Call, PREFIX, calls};
 use krake_workload::services::Service;
 use serde_json::Value;
@@ -18,6 +18,8 @@ use crate::reach::Reach;
 
 /// A Service of another namespace, with all the names by which an application calls it.
 struct Wanted<'a> {
+    /// That application, if it is stored.
+    caller: Option<&'a App>,
     namespace: &'a str,
     service: &'a str,
     names: Vec<&'a Call>,
@@ -57,17 +59,22 @@ impl Wanted<'_> {
     }
 }
 
-fn wanted<'a>(calls: impl IntoIterator<Item = &'a Call>) -> impl Iterator<Item = Wanted<'a>> {
+fn wanted<'a>(
+    caller: Option<&'a App>,
+    calls: impl IntoIterator<Item = &'a Call>,
+) -> impl Iterator<Item = Wanted<'a>> {
     let mut all = BTreeMap::<(&str, &str), Vec<&Call>>::new();
     for call in calls {
         let names = all.entry((&call.namespace, &call.service)).or_default();
         names.push(call);
     }
-    all.into_iter().map(|((namespace, service), names)| Wanted {
-        namespace,
-        service,
-        names,
-    })
+    all.into_iter()
+        .map(move |((namespace, service), names)| Wanted {
+            caller,
+            namespace,
+            service,
+            names,
+        })
 }
 
 /// The Services that have the name of an offered one, which is the first, and their namespace.
@@ -112,13 +119,17 @@ impl Directory {
                 callable.extend(open.map(|offer| (namespace, offer)));
             }
         }
+        let objects = self.get(&app_of(caller)).map(|app| &**app);
         move |from| {
+            // The constraints that Jobs inherit give the better reason against such a backend.
+            let is_excluded = objects.is_some_and(|app| self.excludes(app, from));
             callable.iter().all(|(namespace, offer)| {
-                let there = self.called(offer, from);
+                let there = self.called(None, offer, from);
                 let crosses = || self.hosts(namespace, from);
                 there.is_none_or(|there| there == from)
                     || self.gap(offer, &[], from, there).is_none()
                         && (*namespace == caller || crosses())
+                        && (is_excluded || self.breach((None, offer.app), from, there).is_none())
             })
         }
     }
@@ -142,7 +153,8 @@ impl Directory {
         let apps = self.namespaces.get(namespace).into_iter();
         for (name, app) in apps.flat_map(|apps| apps.iter()) {
             let calls = app.copy_at(at).into_iter().flat_map(|copy| &copy.calls);
-            for wanted in wanted(calls).filter(|it| self.callee(namespace, it).is_none()) {
+            for wanted in wanted(Some(app), calls).filter(|it| self.callee(namespace, it).is_none())
+            {
                 let mut others = self.apps_of(wanted.namespace);
                 let exists = others.any(|it| it.offered.service(wanted.service).is_some());
                 if exists || wanted.names.iter().any(|name| !name.is_doubtful) {
@@ -192,7 +204,7 @@ impl Directory {
             callee.is_some_and(|callee| self.why_not(wanted, &callee, own, None).is_none())
         };
         let name = |one: Wanted<'_>| (one.namespace.to_owned(), one.service.to_owned());
-        wanted(calls).filter(comes).map(name).collect()
+        wanted(None, calls).filter(comes).map(name).collect()
     }
 
     /// Why a pod at the backend `from` does not reach an offered Service at the backend `there`.
@@ -226,6 +238,7 @@ impl Directory {
                 .filter(|name| name.pod.is_some()),
         );
         let gap = self.gap(callee.offer(), &pods, from, there);
+        let gap = gap.or_else(|| self.breach((wanted.caller, callee.offer().app), from, there));
         gap.or_else(|| {
             if !self.hosts(wanted.namespace, from) {
                 return Some(format!("{from} does not admit namespace {namespace}"));
@@ -237,7 +250,8 @@ impl Directory {
 
     /// The problem of a call from the backend `from` to the copy that is the easiest to reach.
     fn problem(&self, wanted: &Wanted<'_>, callee: &Callee<'_>, from: &str) -> Option<String> {
-        let why = self.why_not(wanted, callee, from, self.called(callee.offer(), from))?;
+        let there = self.called(wanted.caller, callee.offer(), from);
+        let why = self.why_not(wanted, callee, from, there)?;
         let (subject, service, namespace) = wanted.shown();
         Some(format!(
             "{subject} names Service {service} of namespace {namespace}, which cannot be reached from {from}: {why}"
@@ -253,7 +267,7 @@ impl Directory {
         reach: &mut Reach,
     ) -> (Vec<String>, Vec<String>) {
         let (mut reached, mut problems) = (Vec::new(), Vec::new());
-        for wanted in wanted(&app.offered.calls) {
+        for wanted in wanted(Some(app), &app.offered.calls) {
             let Some(callee) = self.callee(namespace, &wanted) else {
                 problems.extend(wanted.advice(namespace));
                 continue;
@@ -291,7 +305,7 @@ impl Directory {
             .flat_map(|caller| self.apps_of(caller).map(move |app| (caller, app)))
         {
             let calls = app.offered.calls.iter();
-            for wanted in wanted(calls.filter(|call| call.namespace == namespace)) {
+            for wanted in wanted(Some(app), calls.filter(|call| call.namespace == namespace)) {
                 let Some(callee) = self.callee(caller, &wanted) else {
                     continue;
                 };
@@ -326,6 +340,6 @@ impl Directory {
             None => wanted.advice(namespace),
         };
         let foreign = calls.iter().filter(|call| call.namespace != namespace);
-        wanted(foreign).filter_map(warning).collect()
+        wanted(None, foreign).filter_map(warning).collect()
     }
 }

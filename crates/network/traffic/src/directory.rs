@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use krake_model::application::CopyState;
+use krake_model::plain::app_of;
 use krake_model::real_names::RealNames;
 use krake_model::several::SlotNumber;
 use krake_model::traffic::Expose;
@@ -11,6 +12,7 @@ use krake_model::{AppKey, AppUid, ApplicationSpec, Timestamp};
 use krake_spec::constraint::{self, Constraint};
 use krake_spec::definitions::Definitions;
 use krake_spec::expose::{Entrance, entrances, entrances_anywhere, hosts_of_entries};
+use krake_spec::residency::Residency;
 use krake_workload::hosts;
 use krake_workload::possible::Content;
 
@@ -104,8 +106,12 @@ pub struct App {
     pub ruled_earlier: BTreeSet<String>,
     /// The ways to the receivers of its volumes.
     pub doors: Vec<Door>,
-    /// Its constraints on labels, if it is exposed.
-    pub(crate) require: Vec<Constraint>,
+    /// Its constraints on labels, and those of its namespace, if it is exposed.
+    require: Option<Vec<Constraint>>,
+    /// Those on country and operator, also if it is not.
+    pub(crate) residency: Residency,
+    /// The application whose policy it inherits, if it is a Job.
+    pub(crate) parent: Option<AppKey>,
     /// The backends of all its copies, by the names that their gateways have or would have.
     pub(crate) backends: Vec<String>,
     /// Those that may get connections, in the order in which they are tried.
@@ -120,21 +126,27 @@ pub struct App {
 
 impl App {
     /// Reads an application that has no copies. `added` says when it got the Services that it did
-    /// not begin with.
+    /// not begin with. `tenants` has the constraints of its namespace.
     pub fn new(
         (key, uid, generation): (&AppKey, AppUid, i64),
         (created, added): (Timestamp, BTreeMap<String, Timestamp>),
         spec: &ApplicationSpec,
-        definitions: &Definitions,
+        (definitions, tenants): (&Definitions, &Tenants),
     ) -> Self {
         let newest = Offering::new(&spec.source.manifests, &spec.expose, &key.namespace);
         let (newest, mut overridden) = (Arc::new(newest), Vec::new());
         if !spec.overrides.is_empty() {
             overridden = entrances_anywhere(spec);
         }
-        let placement = spec.placement.iter().filter(|_| !spec.expose.is_empty());
-        let require = placement.flat_map(|placement| &placement.require);
-        let require = require.filter_map(|text| constraint::parse(text, definitions).ok());
+        let own = spec.placement.iter().flat_map(|it| &it.require);
+        let own = own.filter_map(|text| constraint::parse(text, definitions).ok());
+        let imposed = tenants
+            .constraints
+            .get(&key.namespace)
+            .into_iter()
+            .flatten();
+        let require = own.chain(imposed.map(|text| constraint::of_namespace(text)));
+        let require = Vec::from_iter(require.filter(|it| matches!(it, Constraint::Label { .. })));
         let is_awaited = |entry: &&Expose| {
             entry
                 .service
@@ -162,9 +174,9 @@ impl App {
             ruled: hosts::anywhere(&Content::of_spec(spec)),
             ruled_earlier: BTreeSet::new(),
             doors: Vec::new(),
-            require: require
-                .filter(|one| matches!(one, Constraint::Label { .. }))
-                .collect(),
+            residency: Residency::of(&require),
+            require: (!spec.expose.is_empty()).then_some(require),
+            parent: key.is_job().then(|| app_of(&key.namespace)),
             backends: Vec::new(),
             serving: Vec::new(),
             proven: Vec::new(),
@@ -321,7 +333,7 @@ impl App {
 
     /// Whether its constraints allow a gateway to carry its public traffic.
     pub(crate) fn allows(&self, gateway: &Gateway) -> bool {
-        let mut require = self.require.iter();
+        let mut require = self.require.iter().flatten();
         require.all(|one| one.check(&gateway.labels, &BTreeMap::new()).is_ok())
     }
 }

@@ -7,7 +7,7 @@ use krake_model::transfer::{Stage, Transfer};
 
 use crate::claims::service_port;
 use crate::directory::{Directory, gateway_name};
-use crate::routes::{Destination, Local, Routes};
+use crate::routes::{Destination, Local, Routes, TRANSFERS};
 
 /// The way to one receiver.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,7 +49,7 @@ impl Directory {
         for (namespace, apps) in &self.namespaces {
             for (name, app) in apps.iter() {
                 for door in &app.doors {
-                    let id = format!("{namespace}/{name}/transfers/{}", door.name);
+                    let id = format!("{namespace}/{name}/{TRANSFERS}/{}", door.name);
                     if door.from == routes.own {
                         routes
                             .mirrored

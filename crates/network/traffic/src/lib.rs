@@ -17,6 +17,7 @@ mod offering;
 mod pod_names;
 pub mod proofs;
 mod reach;
+mod residency;
 pub mod routes;
 mod served;
 mod serving;

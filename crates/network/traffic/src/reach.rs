@@ -140,7 +140,9 @@ impl Directory {
                 named.flat_map(|namesakes| app.active.iter().map(move |at| (at, namesakes)))
             {
                 let offer = self.meant(namesakes, apps, at);
-                if let Some(problem) = self.obstacle(app, offer, at, self.called(offer, at)) {
+                if let Some(problem) =
+                    self.obstacle(app, offer, at, self.called(Some(app), offer, at))
+                {
                     problems.push(problem);
                     continue;
                 }
@@ -150,8 +152,9 @@ impl Directory {
                 });
                 let works =
                     |from: &str, to: Option<&str>| self.obstacle(app, offer, from, to).is_none();
-                let from =
-                    self.backends_where(offer, at, |from| works(from, self.called(offer, from)));
+                let from = self.backends_where(offer, at, |from| {
+                    works(from, self.called(Some(app), offer, from))
+                });
                 let to = self.backends_where(offer, at, |to| works(at, Some(to)));
                 if let Some((from, to)) = from.zip(to) {
                     reach.tie_to(format!("application {}", offer.name), from);
@@ -297,6 +300,13 @@ impl Directory {
                 stopped.push(format!(
                     "no public gateway for {name} runs, such as that of {at}"
                 ));
+            } else {
+                let running = public.iter().filter(|(_, gateway)| !gateway.is_silent);
+                let paths = running.flat_map(|(from, _)| {
+                    let copies = app.active.iter();
+                    copies.map(move |at| self.lacks_relay(from, at, |_, relay| app.allows(relay)))
+                });
+                stopped.extend(paths.min().flatten());
             }
         }
         let lacks_controller = |at: &&String| {
@@ -359,9 +369,15 @@ impl Directory {
     }
 
     /// The backend of the copy that is the easiest to reach from the backend `from`.
-    pub(crate) fn called<'a>(&self, offer: &Offer<'a>, from: &str) -> Option<&'a str> {
+    pub(crate) fn called<'a>(
+        &self,
+        caller: Option<&App>,
+        offer: &Offer<'a>,
+        from: &str,
+    ) -> Option<&'a str> {
         let copies = offer.app.active.iter().map(String::as_str);
-        copies.min_by_key(|at| (*at != from, self.working(at).is_none()))
+        let is_barred = |at| self.breach((caller, offer.app), from, Some(at)).is_some();
+        copies.min_by_key(|at| (*at != from, is_barred(*at), self.working(at).is_none()))
     }
 
     /// Why `caller` at the backend `from` does not reach a Service at the backend `there`.
@@ -380,7 +396,8 @@ impl Directory {
         } else {
             let named = caller.offered.named_pods.iter();
             let pods = named.filter(|call| call.service == *service);
-            self.gap(offer, &Vec::from_iter(pods), from, there)?
+            let gap = self.gap(offer, &Vec::from_iter(pods), from, there);
+            gap.or_else(|| self.breach((Some(caller), offer.app), from, there))?
         };
         let call = match caller.offered.hidden.contains(service) {
             true => "one of its Secrets names a Service of another application".to_owned(),
@@ -450,13 +467,15 @@ impl Directory {
         let unreached = named.filter_map(|namesakes| {
             let obstacles = backends.iter().filter_map(|at| {
                 let offer = next.meant(namesakes, apps, at);
-                next.obstacle(&apps[&key.name], offer, at, next.called(offer, at))
+                let caller = &*apps[&key.name];
+                next.obstacle(caller, offer, at, next.called(Some(caller), offer, at))
             });
             of_sites(obstacles.collect())
         });
         let mut warnings: Vec<String> = unreached.chain(uncertified).collect();
         warnings.extend(next.withheld(&key.name, &apps[&key.name], &offers));
         warnings.extend(next.portless(key));
+        warnings.extend(next.excluded_callers(key).into_iter().take(PROBLEMS_MAX));
         warnings
     }
 }

@@ -25,6 +25,9 @@ pub const CALLS_FORMAT: u32 = 1;
 /// Parts the id of a destination from the namespace of a caller: see [`on_behalf_of`].
 const CALLER: char = '@';
 
+/// The third part of the ids of movers' connections.
+pub(crate) const TRANSFERS: &str = "transfers";
+
 /// Parts an id from the group of a client: see [`of_group`].
 const GROUP: char = '#';
 
@@ -199,9 +202,81 @@ pub struct Routes {
     /// The only gateways that carry the traffic of these namespaces.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub sealed: Sealed,
+    /// The bounds of applications, by `NAMESPACE/APP`. The key `NAMESPACE` has those of all its
+    /// applications at this backend, for callers whose application is not known.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub bounds: BTreeMap<String, Bounds>,
+}
+
+/// What the constraints on country and operator mean for the traffic of an application.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Bounds {
+    /// The gateways that must not read it.
+    pub excluded: BTreeSet<String>,
+    /// Those of them whose backend still has a copy. That keeps working until it has left.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub leaving: BTreeSet<String>,
+}
+
+/// The bounds of both ends of a connection.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Ends<'a> {
+    /// Those of the calling pod. Only its own gateway knows them.
+    pub caller: Option<&'a Bounds>,
+    callee: Option<&'a Bounds>,
+}
+
+impl Ends<'_> {
+    /// Whether a gateway may pass the connection on between two others.
+    pub fn may_relay(self, gateway: &str) -> bool {
+        let mut both = self.caller.into_iter().chain(self.callee);
+        both.all(|end| !end.excluded.contains(gateway))
+    }
+
+    /// Whether the connection may begin or end at a gateway.
+    pub fn may_end_at(self, gateway: &str) -> bool {
+        let mut both = self.caller.into_iter().chain(self.callee);
+        self.may_relay(gateway) || both.any(|end| end.leaving.contains(gateway))
+    }
+}
+
+/// Whether an id is that of public traffic.
+fn is_public(id: &str) -> bool {
+    id.matches('/').count() == 2
 }
 
 impl Routes {
+    /// The bounds of a connection to the destination of this id. `caller` is its pod, if that is
+    /// at this backend.
+    pub fn ends(&self, id: &str, caller: Option<IpAddr>) -> Ends<'_> {
+        let mut parts = id.split('/');
+        let (Some(namespace), Some(app)) = (parts.next(), parts.next()) else {
+            return Ends::default();
+        };
+        // Movers encrypt from end to end, and have to take volumes away from excluded sites.
+        if self.bounds.is_empty() || parts.next() == Some(TRANSFERS) {
+            return Ends::default();
+        }
+        let of_pod = |pod: IpAddr| {
+            let local = self.local.as_ref();
+            let known = local.and_then(|it| it.apps.get(&pod).or_else(|| it.pods.get(&pod)));
+            let known = known.map(String::as_str).filter(|key| !key.is_empty());
+            self.bounds.get(known.unwrap_or(namespace))
+        };
+        Ends {
+            caller: caller.and_then(of_pod),
+            callee: self.bounds.get(&id[..=namespace.len() + app.len()]),
+        }
+    }
+
+    /// Whether the bounds of its destination let this gateway take a stream from the gateway
+    /// `peer`, also to pass it on. The gateway of a calling pod decides where a call may begin.
+    pub fn may_take(&self, id: &str, peer: &str, passes_on: bool) -> bool {
+        let ends = self.ends(id, None);
+        (!passes_on || ends.may_relay(&self.own)) && (!is_public(id) || ends.may_end_at(peer))
+    }
+
     /// Whether a stream with this id may go to the gateway with this key. The id need not have a
     /// destination: a relay may not know it.
     pub fn may_pass_to(&self, id: &str, key: &str) -> bool {
@@ -211,7 +286,7 @@ impl Routes {
 
     /// The same for a stream that comes from that gateway. Any gateway may bring public traffic.
     pub fn may_come_from(&self, id: &str, key: &str) -> bool {
-        id.matches('/').count() == 2 || self.may_pass_to(id, key)
+        is_public(id) || self.may_pass_to(id, key)
     }
 
     /// The destination of an id, with its key. `None` also if the id has a caller to which the
@@ -323,6 +398,9 @@ pub struct Local {
     pub endpoints: BTreeMap<String, Vec<SocketAddr>>,
     /// The namespace of each pod. It is empty for pods that Krake did not create.
     pub pods: BTreeMap<IpAddr, String>,
+    /// The `NAMESPACE/APP` of each pod, if it is known and its namespace has [`Routes::bounds`].
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub apps: BTreeMap<IpAddr, String>,
     /// The application of each pod whose copy is not the one that gets new connections. Such a pod
     /// stays with its own copy when it calls a Service of its application.
     pub moving: BTreeMap<IpAddr, String>,

@@ -1,6 +1,6 @@
 //! What one backend needs: the routes of its gateway, and the mirrors of Services.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::net::SocketAddr;
 
 use krake_model::AppKey;
@@ -177,6 +177,7 @@ impl Directory {
                 .map(|(name, one)| (name.clone(), one.announcement.clone()))
                 .collect(),
             sealed: (*self.sealed).clone(),
+            bounds: self.bounds(own),
             ..Routes::default()
         };
         let announced = routes.gateways.get(own).cloned().unwrap_or_default();
@@ -278,21 +279,25 @@ impl Directory {
             (local.probed).extend(copy.flat_map(|copy| behind_ingresses(app, copy, wiring)));
         }
         if !routes.mirrored.is_empty() {
-            self.add_callers(wiring, &mut local);
+            self.add_callers(wiring, routes, &mut local);
         }
         local
     }
 
-    /// Notes the namespace of each pod that may call, and its application if that is moving.
-    fn add_callers(&self, wiring: &Wiring, local: &mut Local) {
+    /// Notes the namespace of each pod that may call, and its application where that matters.
+    fn add_callers(&self, wiring: &Wiring, routes: &Routes, local: &mut Local) {
+        let apps = self.namespaces.values().flat_map(|apps| apps.iter());
+        let names: HashMap<_, _> = apps.map(|(name, app)| (app.uid, name)).collect();
         for (address, source) in &wiring.sources {
             let namespace = source.namespace.clone().unwrap_or_default();
-            let apps = source.moving.and(self.namespaces.get(&namespace));
-            let mut apps = apps.into_iter().flat_map(|apps| apps.iter());
-            let moving = apps.find(|(_, app)| Some(app.uid) == source.moving);
-            local
-                .moving
-                .extend(moving.map(|(name, _)| (*address, name.clone())));
+            if let Some(name) = source.app.and_then(|uid| names.get(&uid)) {
+                if source.is_moving {
+                    local.moving.insert(*address, (*name).clone());
+                }
+                if routes.bounds.contains_key(&namespace) {
+                    local.apps.insert(*address, format!("{namespace}/{name}"));
+                }
+            }
             local.pods.insert(*address, namespace);
         }
     }

@@ -23,6 +23,8 @@ pub struct Tenants {
     pub pod_security: BTreeMap<String, String>,
     /// The domains that administrators have granted to each namespace.
     pub domains: BTreeMap<String, Vec<String>>,
+    /// The constraints that administrators have set for each namespace.
+    pub constraints: BTreeMap<String, Vec<String>>,
     /// The recorded proof of each host name.
     pub proofs: BTreeMap<String, Proof>,
     /// The start of the federation's id. It keeps a TXT record from counting in other federations.

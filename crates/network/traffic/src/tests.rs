@@ -8,13 +8,14 @@ use krake_spec::definitions::Definitions;
 use serde_json::{Value, json};
 
 use crate::routes::{Announcement, CALLS_FORMAT, Poll};
-use crate::{App, Directory, Duty, Gateway, Located, Reach, Version};
+use crate::{App, Directory, Duty, Gateway, Located, Reach, Tenants, Version};
 
 mod calls;
 mod https;
 mod namesakes;
 mod pod_names;
 mod proofs;
+mod residency;
 mod served;
 mod versions;
 
@@ -76,7 +77,7 @@ fn read(key: &AppKey, spec: &Value, copies: &[(&str, Duty, CopyState)]) -> App {
         (key, uid(&key.name), 1),
         Default::default(),
         &spec,
-        &Definitions::default(),
+        (&Definitions::default(), &Tenants::default()),
     )
     .with_copies(&copies, |_| None)
 }

@@ -46,11 +46,12 @@ pub fn suspension_of(catalog: &Catalog, namespace: &str) -> Option<String> {
 pub fn constraints_of(catalog: &Catalog, namespace: &str) -> Vec<String> {
     let found = catalog.read(&records::object("namespaces", "", namespace));
     let found = found.filter(|_| level::is_newest(catalog));
-    let of = |(object, _): (Value, Entry)| {
-        let texts = JobSettings::of(&object).require().into_iter();
-        Vec::from_iter(texts.map(str::to_owned))
-    };
-    found.map(of).unwrap_or_default()
+    found.map_or_else(Vec::new, |(object, _)| constraints(&object))
+}
+
+fn constraints(namespace: &Value) -> Vec<String> {
+    let texts = JobSettings::of(namespace).require().into_iter();
+    texts.map(str::to_owned).collect()
 }
 
 /// Reads this node's replica.
@@ -89,6 +90,10 @@ pub fn read(catalog: &Catalog, genesis: &Genesis) -> Tenants {
         tenants
             .domains
             .extend((!granted.is_empty()).then(|| (name(), granted)));
+        let require = constraints(&object);
+        tenants
+            .constraints
+            .extend((!require.is_empty()).then(|| (name(), require)));
     }
     let proofs = catalog.read_all(&records::proofs()).into_iter();
     let proofs = proofs.map(|(key, proof, _)| (key[records::PROOFS.len()..].to_owned(), proof));

@@ -132,15 +132,17 @@ fn update(
         directory.real_names = Arc::new(real_names);
         let tenants = federation.tenants();
         is_new |= tenants != *directory.tenants;
-        directory.tenants = Arc::new(tenants);
+        let before = std::mem::replace(&mut directory.tenants, Arc::new(tenants));
         let sealed = trusted(federation);
         // What was read before a namespace was sealed is not signed.
         let is_fresh = |ns: &String| sealed.contains_key(ns) && !directory.sealed.contains_key(ns);
-        let unsigned = directory
+        let is_narrowed =
+            |ns: &String| before.constraints.get(ns) != directory.tenants.constraints.get(ns);
+        let outdated = directory
             .apps()
             .map(|(key, _)| key)
-            .filter(|key| is_fresh(&key.namespace));
-        for key in Vec::from_iter(unsigned) {
+            .filter(|key| is_fresh(&key.namespace) || is_narrowed(&key.namespace));
+        for key in Vec::from_iter(outdated) {
             directory.set(&key, None);
             changed.apps.insert(key);
         }
@@ -150,7 +152,8 @@ fn update(
     let (mut namespaces, mut partners) = (BTreeSet::new(), BTreeSet::new());
     for key in changed.apps {
         let known = directory.get(&key).cloned();
-        let app = federation.application(&key, |one| read(federation, &key, one, known.as_deref()));
+        let context = (federation, &*directory.tenants);
+        let app = federation.application(&key, |it| read(context, &key, it, known.as_deref()));
         if directory.set(&key, app) {
             partners.extend(known.iter().flat_map(|known| known.partners()).cloned());
             namespaces.insert(key.namespace);

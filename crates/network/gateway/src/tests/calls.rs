@@ -90,3 +90,57 @@ async fn only_the_gateways_of_holders_send_pass_on_or_get_a_sealed_call() {
     let intruded = |name| Vec::from_iter(net.at(name).poll().intruded).concat();
     assert_eq!(["a", "b", "c"].map(intruded), ["default", "", "default"]);
 }
+
+/// Gives all gateways these bounds. The shop runs at `c`, and the pod `127.0.0.2` is of `front`.
+async fn bound(net: &Net, bounds: serde_json::Value) {
+    let change = |routes: &mut Routes| {
+        let (id, local) = ("default/shop/pods/shop:80", routes.local.as_mut().unwrap());
+        let pods = local.endpoints.get(SHOP).cloned();
+        local.endpoints.extend(pods.map(|it| (id.to_owned(), it)));
+        (local.apps).insert([127, 0, 0, 2].into(), "default/front".to_owned());
+        let destination = routes.destinations[SHOP].clone();
+        routes.destinations.insert(id.to_owned(), destination);
+        (routes.mirrored).insert("default/shop:80".to_owned(), id.to_owned());
+        routes.bounds = serde_json::from_value(bounds.clone()).unwrap();
+    };
+    net.run_changed("c", change).await;
+}
+
+#[tokio::test]
+async fn no_excluded_gateway_begins_relays_or_ends_a_call_unless_a_copy_is_leaving_it() {
+    use serde_json::json;
+
+    use crate::reach::Scope;
+
+    let net = Net::start(1000).await;
+    // `a` relays from `b` to `c`.
+    let call = || net.connect("b", 17_600, 2);
+    let scope = Scope::Private(Some([127, 0, 0, 2].into()));
+    for (app, excluded) in [("shop", "a"), ("front", "a"), ("shop", "b"), ("front", "c")] {
+        let key = format!("default/{app}");
+        bound(&net, json!({"default/blog": {"excluded": ["a", "b", "c"]}})).await;
+        let mut open = call();
+        open.write_u8(1).await.unwrap();
+        open.read_u8().await.unwrap();
+        bound(&net, json!({&key: {"excluded": [excluded]}})).await;
+        let ended = tokio::time::timeout(LIMIT, open.read_u8()).await.unwrap();
+        assert!(ended.is_err(), "{app} {excluded}");
+        assert_eq!(net.at("b").hops("default/shop/pods/shop:80", scope), []);
+    }
+    let leaving = |at: &str| json!({"excluded": ["b", "c"], "leaving": [at]});
+    let both = json!({"default/front": leaving("b"), "default/shop": leaving("c")});
+    bound(&net, both).await;
+    assert!(echoes(call(), b"x").await);
+}
+
+#[tokio::test]
+async fn a_public_connection_ends_when_its_gateway_is_excluded() {
+    let net = Net::start(1000).await;
+    let mut open = net.connect("a", 17_080, 1);
+    let upgrade = "host: shop.test\r\nconnection: upgrade\r\nupgrade: websocket";
+    assert!(ask(&mut open, upgrade).await.contains(" 101 "));
+    let bounds = serde_json::json!({"default/shop": {"excluded": ["a"]}});
+    bound(&net, bounds).await;
+    let ended = tokio::time::timeout(LIMIT, open.read_u8()).await.unwrap();
+    assert!(ended.is_err());
+}

@@ -74,7 +74,7 @@ impl Two {
             (&key, uid("web"), 2),
             Default::default(),
             &self.new,
-            &definitions,
+            (&definitions, &Tenants::default()),
         )
         .with_copies(&Vec::from_iter(located), |version| {
             version.offering(self, "shop", &definitions)

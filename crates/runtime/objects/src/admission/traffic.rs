@@ -299,13 +299,13 @@ pub fn traffic_warnings(
         slot: 0,
         version: Version::default(),
     });
+    let directory = federation.traffic.directory().unwrap_or_default();
     let app = App::new(
         (key, AppUid::new(uuid::Uuid::nil()), 0),
         Default::default(),
         spec,
-        &federation.definitions(),
+        (&federation.definitions(), &directory.tenants),
     );
-    let directory = federation.traffic.directory().unwrap_or_default();
     let app = app.with_copies(copy.as_slice(), |_| None);
     let mut warnings = directory.warnings(key, app, &names);
     warnings.extend(podless(spec, |_| true));

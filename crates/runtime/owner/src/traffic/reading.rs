@@ -10,7 +10,7 @@ use krake_model::{AppKey, ApplicationSpec, Viewed as _};
 use krake_node_catalog::kinds::spec_of;
 use krake_node_catalog::sealed::Verified;
 use krake_node_federation::federation::Federation;
-use krake_traffic::{App, Duty, Located, Records, Version, doors, gateway_name, state_of};
+use krake_traffic::{App, Duty, Located, Records, Tenants, Version, doors, gateway_name, state_of};
 use krake_workload::history::History;
 use krake_workload::hosts;
 use krake_workload::possible::{self, Content};
@@ -52,7 +52,7 @@ impl Records for Stored<'_> {
 
 /// Reads an application. `known` is what the last call has returned.
 pub(super) fn read(
-    federation: &Federation,
+    (federation, tenants): (&Federation, &Tenants),
     key: &AppKey,
     verified: &Verified<'_>,
     known: Option<&App>,
@@ -83,7 +83,7 @@ pub(super) fn read(
                 // `creationTimestamp` does not tell two applications of one second apart.
                 (entry.created.timestamp(), added.unwrap_or_default()),
                 spec,
-                &federation.definitions(),
+                (&federation.definitions(), tenants),
             )
         }
     };

@@ -248,6 +248,7 @@ pub(crate) fn prospect(federation: &Federation, app: &AppKey, spec: &Application
         .iter()
         .filter_map(|text| constraint::parse(text, moment.definitions()).ok());
     let require: Vec<Constraint> = require
+        .chain(federation.imposed(&app.namespace))
         .filter(|one| matches!(one, Constraint::Label { .. }))
         .collect();
     let is_allowed = |site: &&SiteState| {
@@ -298,13 +299,13 @@ pub fn traffic_warnings(
         slot: 0,
         version: Version::default(),
     });
+    let directory = federation.traffic.directory().unwrap_or_default();
     let app = App::new(
         (key, AppUid::new(uuid::Uuid::nil()), 0),
         Default::default(),
         spec,
-        &federation.definitions(),
+        (&federation.definitions(), &directory.tenants),
     );
-    let directory = federation.traffic.directory().unwrap_or_default();
     let app = app.with_copies(copy.as_slice(), |_| None);
     let mut warnings = directory.warnings(key, app, &names);
     warnings.extend(podless(spec, |_| true));

@@ -651,6 +651,9 @@ pub(super) async fn why(
         answer["health"] = json!(super::jobs::health_in_detail(&shared.parts, &object).await);
         answer["slots"] = json!(Vec::from_iter(decisions));
         answer["jobs"] = json!(krake_workload::list(&object["status"], "jobs"));
+        if let Some(data) = object["status"].get("excludedData") {
+            answer["excludedData"] = data.clone();
+        }
         answer["defersJobs"] = super::jobs::defers_jobs(catalog, &key).into();
         answer["now"] = json!(now.as_ref().map(|now| &now.decision));
         answer["moves"] = json!(now.as_ref().map(|now| &now.moves));

@@ -21,6 +21,7 @@ mod devices;
 mod directories;
 mod disks;
 mod embedded;
+mod excluded_data;
 mod exclusive;
 mod gateways;
 mod hanging_cluster;

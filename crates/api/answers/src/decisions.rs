@@ -45,6 +45,13 @@ pub struct Why {
     /// Whether a move with data lets no new Job start.
     #[serde(default, rename = "defersJobs")]
     pub defers_jobs: bool,
+    /// Its data at sites that its constraints exclude.
+    #[serde(
+        default,
+        rename = "excludedData",
+        skip_serializing_if = "Option::is_none"
+    )]
+    pub excluded_data: Option<krake_model::volume::ExcludedData>,
 }
 
 /// The field `job` of the answer about the Application of a plain Job.

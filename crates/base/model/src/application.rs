@@ -458,6 +458,9 @@ pub struct ApplicationStatus {
     /// Its standby, once a site is chosen for that.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub standby: Option<Box<StandbyStatus>>,
+    /// Its data at sites that its constraints on labels exclude.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub excluded_data: Option<Box<crate::volume::ExcludedData>>,
     /// The time of the standby from which it has started at its site. Later writes at the old site
     /// are missing.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -61,7 +61,7 @@ names! {
         Ready(): "The newest spec is ready at all its sites.",
         Placed(): "The application has a site.",
         Synced(): "Its sites have applied the newest spec.",
-        PolicyMet(): "Its constraints hold where it runs.",
+        PolicyMet(): "Its constraints hold where it runs, and wherever it has volumes.",
         WishesMet(): "Its preferences about several sites are met.",
         Available(): "At least one of several copies serves.",
         VolumesKept(): "False if it has left its volumes at another backend.",
@@ -113,6 +113,8 @@ names! {
         Applied(&[(Synced, true)]): "its sites have applied the newest spec",
         ConstraintsHold(&[(PolicyMet, true)]): "its constraints hold where it runs",
         ConstraintsBroken(&[(PolicyMet, false)]): "the message says why it stays",
+        DataAtExcludedSite(&[(PolicyMet, false)]):
+            "an [excluded site](data.md#data-at-excluded-sites) still has some of its volumes",
         WishesMet(&[(WishesMet, true)]):
             "all its [preferences](../placement.md#several-sites-and-preferences) are met",
         WishesBroken(&[(WishesMet, false)]): "the message names the unmet preferences",

@@ -155,6 +155,36 @@ pub struct VolumeSpec {
     pub volume: KeptVolume,
 }
 
+/// An application's data at sites that its constraints on labels exclude: `status.excludedData`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ExcludedData {
+    /// One sentence for each volume, standby or old copy, which begins with its site.
+    pub items: Vec<String>,
+    /// The command that deletes the kept volumes among these.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub command: Option<String>,
+    /// Whether the list is about to change without its user.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_changing: bool,
+}
+
+impl ExcludedData {
+    /// That of an Application.
+    pub fn of(app: &Value) -> Option<Self> {
+        Self::deserialize(app["status"].get("excludedData")?).ok()
+    }
+
+    /// What its user can do.
+    pub fn remedy(&self) -> String {
+        match &self.command {
+            Some(command) => format!("{command} deletes the kept volumes permanently"),
+            None if self.is_changing => "wait until Krake has removed or kept that data".to_owned(),
+            None => "see docs/reference/data.md#data-at-excluded-sites".to_owned(),
+        }
+    }
+}
+
 /// The fields of [`VolumeSpec`] that users read.
 #[derive(JsonSchema)]
 #[serde(rename_all = "camelCase")]

@@ -87,6 +87,8 @@ pub struct StoredApp {
     pub earlier: Option<Arc<RevisionSummary>>,
     /// The kept volumes of applications that have, or had, its name.
     pub kept: Vec<VolumeSpec>,
+    /// Those that their user has deleted, and that their sites still have.
+    pub discarded: Vec<VolumeSpec>,
     /// The backend that has not listed yet the volumes which it keeps of a deleted application of
     /// this name, because it has been away since the deletion.
     pub unlisted: Option<Target>,
@@ -175,6 +177,7 @@ impl StoredApp {
             status: ApplicationStatus::default(),
             earlier: None,
             kept: Vec::new(),
+            discarded: Vec::new(),
             unlisted: None,
             unowned: Vec::new(),
             is_upgraded: true,

@@ -33,6 +33,7 @@ mod deletion;
 mod departed;
 pub mod ends;
 pub mod exchange;
+mod excluded;
 pub mod full_names;
 mod holds;
 mod jobs;

@@ -1,8 +1,11 @@
 //! What it costs to empty a site or to change a spec, by the rules that later decide.
 
+use std::collections::BTreeSet;
+
 use krake_model::DecisionRecord;
 use krake_model::application::CopyRole;
 use krake_model::assignment::Assigned;
+use krake_model::command::Action;
 use krake_model::decision::{Basis, Filter, Target};
 use krake_model::stakes::{Emptying, Outcome, Stake};
 use krake_model::volume::{VolumeSpec, Writes};
@@ -11,7 +14,7 @@ use crate::slots::Slots;
 use crate::transfers::{self, foresight, moving};
 use crate::what_if::{Fate, Supposed, remembered};
 use crate::world::World;
-use crate::{Memory, StoredApp, volumes};
+use crate::{Memory, StoredApp, excluded, volumes};
 
 /// What becomes of an application and its standby at a site that `supposed` has emptied.
 pub fn at_site(
@@ -277,17 +280,49 @@ pub fn of_change(
         (from != to).then(|| (from, format!("it starts at {to} with empty volumes")))
     });
     let ends = (retired.iter()).map(|at| (at, format!("its copy at {at} is removed")));
-    let mut lines = Vec::new();
+    let (mut lines, mut left) = (Vec::new(), Vec::new());
+    let mut remains = BTreeSet::new();
     for (from, what) in moves.chain(ends) {
-        if !is_copied && !app.status.claims.is_empty() {
+        let has_data = !app.status.claims.is_empty();
+        if has_data && !is_copied {
             lines.push(format!("{what}, and {}", left_at(app, &from.site)));
         }
+        if has_data && excluded::is_excluded(app, world, from) {
+            lines.extend(is_copied.then(|| {
+                format!(
+                    "after the move, {} stay at {from} as kept volumes",
+                    claims(app)
+                )
+            }));
+            remains.insert(from.to_string());
+        }
+        left.push(from);
         let kept = app.kept.iter().chain(&app.unowned);
         for kept in kept.filter(|one| one.target == *from && one.volume.bound) {
             let Stake { name, detail, .. } = of_kept(kept, Some(app), world);
             lines.push(format!("the claim {name} stays at {from}: {detail}"));
         }
     }
-    lines.extend(foresight::of_change(app, &memory, world));
+    for kept in excluded::kept(app, world) {
+        if !left.contains(&&kept.target) {
+            let Stake { name, detail, .. } = of_kept(kept, Some(app), world);
+            lines.push(format!(
+                "the claim {name} stays at {}: {detail}",
+                kept.target
+            ));
+        }
+        remains.insert(kept.target.to_string());
+    }
+    let to = decisions
+        .first()
+        .and_then(|decision| decision.chosen.as_ref());
+    lines.extend(foresight::of_change(app, &memory, world, to));
+    if !remains.is_empty() {
+        lines.push(format!(
+            "data remains at excluded sites ({}), and `PolicyMet` is false until it is deleted. {} then names the command for that",
+            Vec::from_iter(remains).join(", "),
+            app.app.command(Action::Why)
+        ));
+    }
     lines
 }

@@ -124,6 +124,9 @@ pub fn status(app: &StoredApp, memory: &Memory, world: &dyn World) -> Applicatio
     };
     jobs::show(app, memory, (seen, world.now()), &mut status);
     transfers::shown::add(app, memory, world, &mut status);
+    if app.order.is_none() {
+        crate::excluded::add(app, world, &mut status);
+    }
     status
 }
 
@@ -362,7 +365,8 @@ fn policy(
     let decided = inputs.memory.search.broken.as_deref();
     let Some((target, broken)) = decided.filter(|(target, _)| *target == placed.target) else {
         // A new owner keeps the condition until it has made a decision.
-        return inputs.before.condition(&PolicyMet).cloned();
+        let before = inputs.before.condition(&PolicyMet);
+        return (before.filter(|before| before.reason != Reason::DataAtExcludedSite)).cloned();
     };
     let (reason, message) = if broken.is_empty() {
         (
@@ -795,7 +799,7 @@ fn phase_of_current(
             } else {
                 format!("the cluster of site {} does not answer", copy.site)
             };
-            let outlook = transfers::shown::outlook(app, world)
+            let outlook = transfers::shown::outlook(app, memory, world)
                 .filter(|_| parts.current.is_some_and(|copy| is_lost(app, world, copy)));
             let waits = waiting(inputs, world) + &outlook.unwrap_or_default();
             (AppPhase::Lost, format!("{text}{waits}{next}"))

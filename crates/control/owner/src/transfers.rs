@@ -5,7 +5,7 @@
 //! - `gate.rs` makes the stop wait for Jobs and rollouts.
 //! - `alarm.rs` protects the standby of volumes that look emptied.
 //! - `hold.rs` protects the standby of data that has not proven itself since a crash.
-//! - `standby.rs` keeps a standby.
+//! - `standby.rs` keeps a standby, and freezes one at a site that the constraints exclude.
 //! - `start.rs` decides when the application starts from it, and from which capture.
 //! - `foresight.rs` tells a command what these rules would do.
 //! - `shown.rs` writes the status.
@@ -42,6 +42,7 @@ pub(crate) use self::choice::{is_guarded, motive, refusal};
 pub(crate) use self::moves::{plan_move, turn_back};
 pub(crate) use self::standby::{next_check, pass_on};
 use crate::classify::{State, classify};
+use crate::excluded::is_excluded;
 use crate::variant::variant_at;
 use crate::world::{Liveness, World};
 use crate::{Memory, StoredApp};
@@ -226,6 +227,8 @@ pub(crate) fn advance(
             break;
         }
     }
+    // Last, because a move that is given up turns into a standby again.
+    step.freeze_excluded();
 }
 
 /// An assignment whose transfers are being changed.
@@ -260,7 +263,9 @@ impl Step<'_> {
         for transfer in all.filter(|one| matches!(one.stage, Stage::Standby | Stage::Precopy)) {
             let report = self.memory.transfers.current(app, transfer, &transfer.from);
             let runs = app.active().is_some_and(|at| at.target == transfer.from);
-            if let Some(report) = report.filter(|report| runs && !report.volumes.is_empty()) {
+            // A capture that lacks a new volume could not be kept.
+            let follows = runs && !is_excluded(app, self.world, &transfer.to);
+            if let Some(report) = report.filter(|report| follows && !report.volumes.is_empty()) {
                 let has_data = standby::captured_at(app, self.memory, transfer).is_some()
                     && transfer
                         .alarm

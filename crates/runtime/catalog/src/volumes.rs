@@ -59,6 +59,13 @@ pub fn usable(catalog: &Catalog, app: &AppKey) -> Vec<VolumeSpec> {
         .collect()
 }
 
+/// The volumes of an application that its user has deleted, and that their sites still have.
+pub fn discarded(catalog: &Catalog, app: &AppKey) -> Vec<VolumeSpec> {
+    let objects = of_app(catalog, app).into_iter();
+    let deleted = objects.filter(|object| object.is_deleted && !is_unowned(&object.spec));
+    deleted.map(|object| object.spec).collect()
+}
+
 /// The backend at which a deleted application has left one of these claims, until its site has
 /// confirmed the deletion. Call it before [`usable`]: the site lists its volumes first.
 pub fn unlisted(catalog: &Catalog, app: &AppKey, wanted: &Claims) -> Option<Target> {

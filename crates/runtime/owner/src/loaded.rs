@@ -71,6 +71,7 @@ impl Loaded {
         self.app.callees = federation.traffic.offering(&app.namespace, named);
         self.app.unlisted = volumes::unlisted(catalog, app, &self.app.outline.claims);
         self.app.kept = volumes::usable(catalog, app);
+        self.app.discarded = volumes::discarded(catalog, app);
         self.app.unowned = volumes::unowned(catalog, &app.namespace);
         self.app.is_upgraded = level::is_newest(catalog);
         let assign_key = records::assign_key(app);

@@ -41,6 +41,17 @@ impl Rules<'_> {
         if app.view().is_deleted() {
             return self.deletion(ready.map_or("", |one| &one.message));
         }
+        if let Some(data) = &status.excluded_data {
+            let met = status.condition(&ConditionType::PolicyMet);
+            let items = format!(": {}", data.items.join("; "));
+            let what = ("has data at excluded sites", &*items);
+            // A copy that runs at such a site matters more.
+            let is_all = met.is_none_or(|met| met.reason == Reason::DataAtExcludedSite);
+            let finding = self.report(Degraded, what, data.remedy(), met.and_then(changed));
+            if !is_all {
+                finding.severity = Severity::Minor;
+            }
+        }
         if let Some(why) = self.suspension() {
             let help = format!(
                 "an administrator ends that with `krakectl namespace resume {}`",
@@ -89,6 +100,8 @@ impl Rules<'_> {
         let why = self.key.command(Action::WhyInDetail);
         let (what, help) = match (&one.kind, holds) {
             (Ready, _) => return self.readiness(one),
+            // `run` reports this from `status.excludedData`.
+            (PolicyMet, false) if one.reason == Reason::DataAtExcludedSite && self.status.excluded_data.is_some() => return,
             (PolicyMet, false) if needs::has_data(self.app) && !data::follows(self.app) && self.status.sites.is_none() => (
                 VIOLATES,
                 format!("{} moves it with its volumes; or change the constraint", self.key.command(Action::Set("--copy-data"))),
@@ -146,7 +159,7 @@ impl Rules<'_> {
             }
             Running | Completed | Pending | Progressing | Reason::Degraded | Failed | Lost | NotApplied | RollingOut | RolledBack | Paused | Unknown(_)
             // Only other conditions have these.
-            | Placed | NoSuitableSite | WaitsForData | SiteLost | Applied | ConstraintsHold | ConstraintsBroken
+            | Placed | NoSuitableSite | WaitsForData | SiteLost | Applied | ConstraintsHold | ConstraintsBroken | DataAtExcludedSite
             | WishesMet | WishesBroken | Available | NoCopyReady | NewVolumes | DataLooksLost | Copied | Copying
             | DowntimeTooLong | CopyFailed | Refreshed | NoStandby | FirstCopy | RefreshFailed | Aging | TooOld
             | StandbyUsed | OlderData | RunFailed | Published | NotPublished | Unproven | NoGateway | Certified | NoCertificate | Withheld

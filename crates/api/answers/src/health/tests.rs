@@ -105,6 +105,24 @@ fn a_ready_application_can_be_degraded_down_or_unknown() {
 }
 
 #[test]
+fn data_at_an_excluded_site_is_one_finding_even_if_nothing_runs() {
+    let mut running = app(&[web()], "Running", Some(2));
+    let conditions = running["status"]["conditions"].as_array_mut().unwrap();
+    conditions.push(condition("PolicyMet", false, "DataAtExcludedSite"));
+    running["status"]["excludedData"] = json!({"items": ["rome: a volume"], "command": "`rm`"});
+    let mut uninstalled = running.clone();
+    uninstalled["spec"]["source"] = json!({"namespace": {}});
+    for app in [running, uninstalled] {
+        let Assessment {
+            health, findings, ..
+        } = of(&app, &view(0));
+        assert_eq!((health.state, findings.len()), (Degraded, 1));
+        assert!(health.cause.unwrap().ends_with("rome: a volume"));
+        assert!(health.next.unwrap().starts_with("`rm` deletes"));
+    }
+}
+
+#[test]
 fn a_job_has_its_own_words_and_is_never_late() {
     let job = workload("Job", "sum", "");
     let waits = json!([{"name": "sum", "site": "oslo", "state": "Waiting", "submitted": START, "start": START, "deadline": START}]);

@@ -147,7 +147,7 @@ fn trouble_at_site(status: &Value) -> Option<Trouble> {
         .find(|copy| copy.role == CopyRole::Active)?;
     let violates = status
         .condition(&ConditionType::PolicyMet)
-        .is_some_and(|met| met.status == "False");
+        .is_some_and(|met| met.status == "False" && met.reason != Reason::DataAtExcludedSite);
     match copy.state {
         CopyState::Unknown => Some(Trouble::Lost),
         CopyState::Ready => None,

@@ -105,6 +105,13 @@ pub(super) fn text(app: &AppKey, why: &Why, now: Timestamp) -> String {
     health
         .and_then(|one| one.next.as_ref())
         .inspect(|next| add("next", next));
+    // The state names only the worst problem.
+    let is_told = |item: &String| cause.unwrap_or_default().contains(item);
+    if let Some(data) = (why.excluded_data.as_ref()).filter(|data| !data.items.iter().all(is_told))
+    {
+        data.items.iter().for_each(|item| add("excluded", item));
+        add("", &data.remedy());
+    }
     let dated = |one: &DecisionRecord| {
         format!(
             "{} (as decided at {})",

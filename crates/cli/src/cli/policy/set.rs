@@ -9,6 +9,7 @@ use krake_model::keys::OBJECT;
 use krake_model::keys::{SITE_LABEL, UID_LABEL};
 use krake_model::plain::{APP, app_of_job};
 use krake_model::stakes::DisplacedJob;
+use krake_model::volume::ExcludedData;
 
 use super::Effect;
 use super::settings::{Settings, lines};
@@ -125,6 +126,37 @@ async fn await_jobs(
     Err(report.help(help).into())
 }
 
+/// Waits while data leaves the sites that the policy excludes, and names the data that remains.
+async fn await_data(session: &Session, target: &Target, deadline: &Deadline) -> Outcome {
+    let mut data = None;
+    let has_settled = async {
+        loop {
+            let app = read(session, target).await?;
+            data = ExcludedData::of(&app);
+            let is_current =
+                app["status"]["observedGeneration"].as_i64() >= app.view().generation();
+            // An application without a site may have no owner that writes its status.
+            let is_known = is_current || app.app_view().copies().count() == 0;
+            if is_known && !data.iter().any(|data| data.is_changing) {
+                return Outcome::Ok(());
+            }
+            tokio::time::sleep(LOOK_AGAIN).await;
+        }
+    };
+    let ended = deadline.limit(has_settled).await;
+    if let Some(data) = &data {
+        (session.ui).note("warning: data remains at excluded sites, so PolicyMet is false:");
+        for line in data.items.iter().chain([&data.remedy()]) {
+            session.ui.note(&format!("  {line}"));
+        }
+    }
+    ended.ok_or_else(|| {
+        let text = "the policy is set, but it has not taken effect for all data yet";
+        let why = target.key().command(Action::Why);
+        Report::new(Exit::TimedOut, "timeout", text).help(format!("{why} shows the state"))
+    })?
+}
+
 /// Runs the command.
 ///
 /// # Errors
@@ -185,6 +217,7 @@ pub async fn run(session: &Session, arguments: &SetArgs) -> Outcome {
     }
     if common.wait {
         await_jobs(session, &target.namespace, &jobs, &deadline).await?;
+        await_data(session, &target, &deadline).await?;
     }
     if common.wait && has_pods(&app) && settings.sites.is_some() {
         let app = read(session, &target).await?;

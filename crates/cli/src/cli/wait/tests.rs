@@ -150,6 +150,9 @@ fn what_runs_against_its_policy_is_no_success() {
     assert_eq!(failure.exit, Exit::Unplaceable);
     assert_eq!(failure.reports[0].notes, ["carbon is 612"]);
     assert!(done(&Goal::Ready, Some(&object)));
+    let mut moved = object.clone();
+    moved["status"]["conditions"][1]["reason"] = "DataAtExcludedSite".into();
+    assert!(done(&Goal::Running, Some(&moved)) && done(&Goal::Planned(1), Some(&moved)));
     object["status"]["conditions"][1]["status"] = "True".into();
     assert!(done(&Goal::Running, Some(&object)));
 }

@@ -15,6 +15,14 @@ use super::summary::summary;
 use crate::cli::exit::Exit;
 use crate::cli::report::{Failure, Report};
 
+/// Whether an application runs at a site that violates its constraints. Old data at such a site
+/// stays until its user deletes it, so no command waits for that.
+fn violates(app: &Value) -> bool {
+    let reason = PolicyMet.of(app).map(|met| &met["reason"]);
+    has_condition(app, PolicyMet.as_str(), "False")
+        && reason.is_none_or(|reason| *reason != Reason::DataAtExcludedSite)
+}
+
 /// Whether an application meets its policy at so many sites. The plain objects of a namespace need
 /// not wait for the end of their Jobs.
 fn runs_at(app: &Value, sites: usize) -> bool {
@@ -28,7 +36,7 @@ fn runs_at(app: &Value, sites: usize) -> bool {
         && has_condition(app, ConditionType::Synced.as_str(), "True")
         && (&health["state"], &health["phase"]) == (&"healthy".into(), &"Running".into())
         && app.app_view().copies().count() == sites;
-    (is_ready || works) && !has_condition(app, PolicyMet.as_str(), "False")
+    (is_ready || works) && !violates(app)
 }
 
 /// How close an object is to the goal.
@@ -109,7 +117,7 @@ pub(super) fn judge(target: &Target, goal: &Goal, object: Option<&Value>) -> Pro
         let name = target.key();
         let is_unplaceable = text(object, "/status/phase") == "Unplaceable";
         // The application stays where it was: no other site fits, or it may not move.
-        if reached && has_condition(object, PolicyMet.as_str(), "False") {
+        if reached && violates(object) {
             let message = format!("{name} runs at a site that violates its constraints");
             return Progress::Failed(Box::new(no_site(
                 &name,

@@ -171,6 +171,7 @@ impl Round<'_> {
             .values()
             .find_map(|status| status.condition(&ConditionType::Stalled));
         merged.conditions.extend(stalled.cloned());
+        crate::excluded::add(app, self.world, &mut merged);
         for status in all.values_mut() {
             (status.addresses, status.decision) = (Vec::new(), None);
         }

@@ -7,11 +7,11 @@ use krake_model::phase::Phase;
 use krake_model::transfer::{DataMigration, Motive, Stage};
 use krake_placement::appraisal::best_site;
 use krake_placement::decide::{Problem, SiteState, decide};
-use krake_spec::constraint::Constraint;
 use krake_workload::data::copying;
 
 use super::{asked, hold, moving};
 use crate::classify::is_up;
+use crate::excluded::broken_label;
 use crate::placement::unrestricted;
 use crate::what_if::remembered;
 use crate::world::World;
@@ -115,12 +115,6 @@ pub(crate) fn motive<'a>(
 pub(super) fn follows(app: &StoredApp, is_handed_over: bool) -> bool {
     (is_handed_over || app.policy.data.migration == Some(DataMigration::Copy))
         && prohibition(app).is_none()
-}
-
-fn broken_label(app: &StoredApp, site: &SiteState) -> Option<String> {
-    let require = app.policy.require.iter();
-    let mut labels = require.filter(|one| matches!(one, Constraint::Label { .. }));
-    labels.find_map(|one| one.check(&site.labels, &site.metrics).err())
 }
 
 /// Why the volumes at `from` cannot be copied to a site.

@@ -2,13 +2,15 @@
 
 use krake_model::application::CopyRole;
 use krake_model::command::Action;
+use krake_model::decision::Target;
 use krake_model::stakes::Outcome;
 use krake_model::transfer::{Stage, Transfer};
 use krake_placement::decide::SiteState;
 
 use super::choice::{objection, obstacle_to_move, prohibition};
-use super::standby::{captured_at, choose, newest};
+use super::standby::{allowed, captured_at, choose, newest};
 use super::{alarm, motive, moving};
+use crate::excluded::{broken_label, is_excluded};
 use crate::world::{Liveness, World};
 use crate::{Memory, StoredApp, volumes};
 
@@ -117,8 +119,50 @@ fn is_settling(app: &StoredApp, world: &dyn World) -> bool {
     is_going || is_moving
 }
 
-/// What a new spec does to the standby, if it removes that or excludes its site.
-pub(crate) fn of_change(app: &StoredApp, memory: &Memory, world: &dyn World) -> Option<String> {
+/// What the constraints of a new spec do to the standby, when the application runs `at` a site.
+fn of_constraints(
+    app: &StoredApp,
+    memory: &Memory,
+    world: &dyn World,
+    at: &Target,
+) -> Option<String> {
+    app.policy.data.standby.as_ref()?;
+    let next = || match allowed(app, world, at) {
+        Some(standby) => Ok(standby.to.clone()),
+        None => choose(app, memory, world, at),
+    };
+    let none = |why| format!("no site can take a new standby while it runs at {at}: {why}");
+    let standby = newest(app, memory, world);
+    let Some(standby) = standby.filter(|standby| is_excluded(app, world, &standby.to)) else {
+        let mut others = (world.sites().iter()).filter(|site| site.target.node != at.node);
+        let is_alone = others.all(|site| broken_label(app, site).is_some());
+        return (is_alone && app.needs.has_data).then(next)?.err().map(none);
+    };
+    let site = &standby.to.site;
+    let has_capture = captured_at(app, memory, &standby).is_some();
+    let fate = match (of_standby(app, memory, world, site), next()) {
+        (Some((Outcome::OnlyStandby, text)), _) => format!(", and {text}"),
+        (_, Ok(to)) => format!(", and one at {to} replaces it"),
+        (_, Err(why)) if has_capture => format!(", and stays there as kept volumes; {}", none(why)),
+        (_, Err(why)) => format!("; {}", none(why)),
+    };
+    Some(format!(
+        "{site} may not hold the standby any more: it gets no further refresh and cannot start{fate}"
+    ))
+}
+
+/// What a new spec does to the standby, if it removes that or leaves no site for it. `to` is the
+/// site that the spec moves the application to.
+pub(crate) fn of_change(
+    app: &StoredApp,
+    memory: &Memory,
+    world: &dyn World,
+    to: Option<&Target>,
+) -> Option<String> {
+    let at = to.or(app.active().map(|copy| &copy.target));
+    if let Some(told) = at.and_then(|at| of_constraints(app, memory, world, at)) {
+        return Some(told);
+    }
     let standby = newest(app, memory, world)?;
     let site = &standby.to.site;
     if app.policy.data.standby.is_some() {

@@ -14,6 +14,7 @@ use super::choice::{follows, objection};
 use super::standby::{self, left_by};
 use super::{Step, alarm, asked, begin, hold, is_alive, moving, start};
 use crate::classify::{State, classify};
+use crate::excluded::is_excluded;
 use crate::placement::unrestricted;
 use crate::roles::{assign_role, set_role};
 use crate::running::{assign_newest, needs_decision};
@@ -163,7 +164,8 @@ impl Step<'_> {
             .or_else(|| is_lost.then(|| format!("{} is lost", transfer.to)))
             .filter(|_| {
                 let has_choice = is_move && transfer.motive != Some(Motive::Return);
-                has_choice || self.world.has_left(&transfer.to.node)
+                let is_barred = !is_move && is_excluded(self.app, self.world, &transfer.to);
+                has_choice || is_barred || self.world.has_left(&transfer.to.node)
             });
         // A refresh that has failed says nothing against the capture before it.
         let permanent = problem

@@ -12,6 +12,7 @@ use super::moves::{progress, too_slow};
 use super::standby::{self, captured_at, warning_age};
 use super::start::is_within_loss;
 use super::{alarm, asked, gate, hold, is_alive, moving, sender_of};
+use crate::excluded::{exclusion, is_excluded};
 use crate::status::{EventDraft, condition};
 use crate::world::World;
 use crate::{Memory, StoredApp};
@@ -305,11 +306,40 @@ fn is_lasting(app: &StoredApp, memory: &Memory, world: &dyn World) -> bool {
     !is_alive(app, world, &next.to) || problem.is_some_and(|one| one.is_permanent)
 }
 
+/// Says that the standby is at a site that the constraints exclude, and what replaces it.
+fn barred(app: &StoredApp, memory: &Memory, world: &dyn World) -> Option<Said> {
+    let to = standby::newest(app, memory, world)?.to;
+    let why = exclusion(app, world, &to)?;
+    let chosen = || Some(standby::choose(app, memory, world, &app.active()?.target));
+    let (reason, next) = match standby::allowed(app, world, &to) {
+        Some(next) => {
+            let delay = delay(app, memory, world, next).map(|why| format!(": {why}"));
+            let text = format!("; the first copy to {} has not ended", next.to);
+            (Reason::RefreshFailed, text + &delay.unwrap_or_default())
+        }
+        None if let Some(Err(why)) = chosen() => {
+            (Reason::NoStandby, format!("; it gets no new one: {why}"))
+        }
+        None => (Reason::RefreshFailed, String::new()),
+    };
+    let mut message = format!(
+        "its standby at {to} gets no refresh and cannot start, because its constraints exclude that site ({why}){next}"
+    );
+    let crashed = hold::all(app, memory).find(hold::Hold::has_crashed);
+    message.extend(crashed.map(|held| format!("; {}", held.text(app))));
+    Some((false, reason, message))
+}
+
+/// The condition `StandbyCurrent`.
 fn current(app: &StoredApp, memory: &Memory, world: &dyn World) -> Option<Said> {
+    app.policy.data.standby.as_ref()?;
+    let lost = alarm::open(app).map(|(_, text)| (false, Reason::DataLooksLost, text));
+    lost.or_else(|| barred(app, memory, world))
+        .or_else(|| freshness(app, memory, world))
+}
+
+fn freshness(app: &StoredApp, memory: &Memory, world: &dyn World) -> Option<Said> {
     let policy = app.policy.data.standby.as_ref()?;
-    if let Some((_, text)) = alarm::open(app) {
-        return Some((false, Reason::DataLooksLost, text));
-    }
     let delay = match standby::refreshed(app, memory) {
         Some(standby) => delay(app, memory, world, standby),
         None => app
@@ -405,8 +435,15 @@ fn current(app: &StoredApp, memory: &Memory, world: &dyn World) -> Option<Said> 
 }
 
 /// Whether `standby.failoverAfter` will start an application whose site is lost.
-pub(crate) fn outlook(app: &StoredApp, world: &dyn World) -> Option<String> {
-    let after = app.policy.data.standby.as_ref()?.failover_after?;
+pub(crate) fn outlook(app: &StoredApp, memory: &Memory, world: &dyn World) -> Option<String> {
+    let policy = app.policy.data.standby.as_ref()?;
+    let newest = standby::newest(app, memory, world);
+    if newest.is_some_and(|standby| is_excluded(app, world, &standby.to)) {
+        return Some(
+            ". It cannot start from its standby while its constraints exclude that site".to_owned(),
+        );
+    }
+    let after = policy.failover_after?;
     let (from, time) = (
         &app.active()?.target,
         app.status.standby.as_ref()?.captured_at?,

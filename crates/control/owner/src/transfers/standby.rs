@@ -18,7 +18,8 @@ use serde_json::json;
 
 use super::choice::{barrier, best_beside, objection, obstacle};
 use super::{Step, alarm, draft, hold, is_alive, moving};
-use crate::classify::{State, classify};
+use crate::classify::{State, classify, is_up};
+use crate::excluded::is_excluded;
 use crate::placement::unrestricted;
 use crate::volumes::{prefer, refuse};
 use crate::world::{Liveness, World};
@@ -147,12 +148,30 @@ pub(super) fn refreshed<'a>(app: &'a StoredApp, memory: &Memory) -> Option<&'a T
     standbys.max_by_key(|one| worth(app, memory, one))
 }
 
-/// The same, or the old volumes of the last move if their data is newer.
+/// The same, or the old volumes of the last move if their data is newer. The application cannot
+/// start at an excluded site, so a capture there counts less.
 pub(super) fn newest(app: &StoredApp, memory: &Memory, world: &dyn World) -> Option<Transfer> {
-    let all = old_volumes(app, world)
-        .into_iter()
-        .chain(refreshed(app, memory).cloned());
-    all.max_by_key(|one| worth(app, memory, one))
+    let transfers = app.assigned()?.transfers.iter();
+    let standbys = transfers.filter(|transfer| transfer.refresh.is_some());
+    let all = old_volumes(app, world).into_iter().chain(standbys.cloned());
+    all.max_by_key(|standby| {
+        let (has_alarm, time) = worth(app, memory, standby);
+        let can_start = time.is_some() && !is_excluded(app, world, &standby.to);
+        (has_alarm, can_start && !has_alarm, time)
+    })
+}
+
+/// The refreshed standby at a site that the constraints allow, other than that of `beside`.
+pub(super) fn allowed<'a>(
+    app: &'a StoredApp,
+    world: &dyn World,
+    beside: &Target,
+) -> Option<&'a Transfer> {
+    app.assigned()?.transfers.iter().find(|transfer| {
+        transfer.refresh.is_some()
+            && transfer.to.node != beside.node
+            && !is_excluded(app, world, &transfer.to)
+    })
 }
 
 /// Notes in the next assignment whether the old volumes are still the standby, which standby each
@@ -277,6 +296,22 @@ pub(super) fn choose(
 }
 
 impl Step<'_> {
+    /// Stops all copying to the standbys at excluded sites, at both ends. Their captures stay.
+    pub(super) fn freeze_excluded(&mut self) {
+        for standby in &mut self.next.transfers {
+            if standby.stage == Stage::Standby && is_excluded(self.app, self.world, &standby.to) {
+                standby.frozen_since.get_or_insert(self.world.now());
+            }
+        }
+    }
+
+    /// Turns a standby into kept volumes.
+    fn keep_volumes(&mut self, standby: &Transfer) {
+        self.change(standby, |kept| {
+            (kept.stage, kept.refresh, kept.frozen_since) = (Stage::Promoting, None, None);
+        });
+    }
+
     /// Gives the application one standby. An old one stays until its successor has a capture.
     pub(super) fn keep_standby(&mut self) {
         let (app, before) = (self.app, self.next.transfers.clone());
@@ -300,11 +335,20 @@ impl Step<'_> {
         if let Some(loss) = loss.filter(|loss| !losses.contains(loss)) {
             crate::losses::add(losses, loss);
         }
+        let report = active
+            .as_ref()
+            .and_then(|at| self.memory.copies.current(app, at));
+        let is_uninstalled = report.is_some_and(|report| is_up(report) && report.claims.is_empty());
         for standby in standbys() {
+            // Without volumes in use, no successor would ever replace an excluded standby.
+            let is_stranded = is_uninstalled
+                && standby.alarm.is_none()
+                && is_excluded(app, self.world, &standby.to);
+            let may_stay = refresh.is_some() && !is_stranded;
             match &active {
                 Some(at) if is_given_up && is_alive(app, self.world, at) => self.end(standby),
                 None if refresh.is_some() => {}
-                Some(at) if refresh.is_some() && at.is_same_place(&standby.from) => {
+                Some(at) if may_stay && at.is_same_place(&standby.from) => {
                     self.change(standby, |one| {
                         (one.from, one.refresh) = (at.clone(), refresh)
                     });
@@ -312,11 +356,7 @@ impl Step<'_> {
                 // A start on other volumes may fail, and then return to the damaged ones.
                 Some(at) if refresh.is_some() && self.may_return_to(standby, at) => {}
                 // The application has left this data, or no other site may have it. So it is kept.
-                _ if captured_at(app, self.memory, standby).is_some() => {
-                    self.change(standby, |one| {
-                        (one.stage, one.refresh) = (Stage::Promoting, None)
-                    });
-                }
+                _ if captured_at(app, self.memory, standby).is_some() => self.keep_volumes(standby),
                 _ => self.end(standby),
             }
         }
@@ -327,14 +367,23 @@ impl Step<'_> {
         let has_data = report.is_some_and(|report| !report.claims.is_empty());
         let state = classify(app, self.memory, self.world, &copy.target);
         let is_seen = has_data && matches!(state, State::Up | State::NotReady | State::Failed);
-        if !is_seen
-            || self.next.transfers != before
-            || moving(self.next).is_some()
-            || alarm::open(app).is_some()
-            || before.iter().any(Transfer::is_frozen)
+        let is_requested =
+            |standby: &Transfer| standby.is_frozen() && !is_excluded(app, self.world, &standby.to);
+        if is_seen
+            && self.next.transfers == before
+            && moving(self.next).is_none()
+            && alarm::open(app).is_none()
+            && !before.iter().any(is_requested)
         {
-            return;
+            self.replace_flawed(&copy.target, refresh);
         }
+    }
+
+    /// Takes one step towards a single standby of the volumes at `from`, at a site that may hold it.
+    fn replace_flawed(&mut self, from: &Target, refresh: Option<Refresh>) {
+        let (app, world, before) = (self.app, self.world, self.next.transfers.clone());
+        let standbys = || before.iter().filter(|one| one.stage == Stage::Standby);
+        let is_barred = |standby: &Transfer| is_excluded(app, world, &standby.to);
         let (sound, flawed): (Vec<_>, Vec<_>) =
             standbys().partition(|one| self.flaw(one).is_none());
         let time = |one: &Transfer| captured_at(app, self.memory, one);
@@ -351,17 +400,24 @@ impl Step<'_> {
         if let Some(needless) = flawed.iter().chain(&sound).copied().find(is_needless) {
             let until = self.world.steady() + AVOIDED;
             let flaw = self.flaw(needless);
+            // The constraints bar an excluded site only for as long as they exclude it.
+            let flaw = flaw.filter(|_| !is_barred(needless));
             let avoided = flaw.map(|why| (needless.to.clone(), (until, why)));
             self.memory.transfers.avoided.extend(avoided);
-            self.end(needless);
-        } else if best.is_none()
-            && may_succeed
-            && let Ok(to) = choose(app, self.memory, self.world, &copy.target)
-        {
-            self.next.transfers.push(Transfer {
-                refresh,
-                ..draft(app, self.world, &copy.target, &to)
-            });
+            // A silent site deletes nothing, and the status has to name the data that it has.
+            match is_barred(needless) && !is_alive(app, world, &needless.to) {
+                true => self.keep_volumes(needless),
+                false => self.end(needless),
+            }
+        } else if best.is_none() && may_succeed {
+            if let Ok(to) = choose(app, self.memory, world, from) {
+                self.next.transfers.push(Transfer {
+                    refresh,
+                    ..draft(app, world, from, &to)
+                });
+            } else if let Some(last) = standbys().find(|standby| !is_held && is_barred(standby)) {
+                self.keep_volumes(last);
+            }
         }
     }
 

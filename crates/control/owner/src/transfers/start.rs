@@ -17,6 +17,7 @@ use super::standby::{captured_at, newest, old_volumes};
 use super::{Step, asked, has_stopped, is_alive, moving};
 use crate::StoredApp;
 use crate::classify::{State, classify};
+use crate::excluded::{exclusion, is_excluded};
 use crate::world::{Liveness, World};
 
 /// How long a site may take to freeze its standby. Its movers may have to start first.
@@ -64,6 +65,9 @@ impl Step<'_> {
             .filter(|pin| pin.volumes == Some(PinVolumes::Standby));
         let is_open = asked(app, PinVolumes::Standby).is_some();
         for one in &mut self.next.transfers {
+            if one.stage == Stage::Standby && is_excluded(app, self.world, &one.to) {
+                continue;
+            }
             one.frozen_since.take_if(|since| {
                 let is_old = Duration::from_millis(now.millis_since(*since)) > REPEAT_TIME;
                 pin.is_none_or(|pin| pin.site != one.to.site) || is_old && !is_open
@@ -104,6 +108,13 @@ impl Step<'_> {
         let Some(captured_at) = captured_at(app, memory, standby) else {
             return;
         };
+        if let Some(why) = exclusion(app, self.world, &standby.to) {
+            if let Some(pin) = asked(app, PinVolumes::Standby).filter(|_| is_chosen(standby)) {
+                let why = format!("its constraints exclude that site ({why})");
+                self.refuse_request(pin, &standby.to, why);
+            }
+            return;
+        }
         let is_of_data = active
             .or(self.next.pending.as_ref())
             .is_none_or(|at| *at == standby.from);
@@ -172,7 +183,9 @@ impl Step<'_> {
         let (app, mut all) = (self.app, self.next.transfers.iter());
         if let Some((pin, copy)) = asked(app, PinVolumes::Standby).zip(app.active())
             && self.next.carry_over.pinned.as_ref() != Some(&pin.requested_at)
-            && !all.any(|one| one.is_frozen() && is_alive(app, self.world, &one.to))
+            && !all.any(|one| {
+                one.is_frozen() && one.to.site == pin.site && is_alive(app, self.world, &one.to)
+            })
             && pin.site != copy.target.site
             && classify(app, self.memory, self.world, &copy.target) == State::Up
             && is_alive(app, self.world, &copy.target)

@@ -1,6 +1,7 @@
 //! The rules of transfers that the simulation does not pin down, and their words.
 
 mod continuity;
+mod excluded;
 mod held;
 mod last_copy;
 mod stakes;

@@ -120,6 +120,12 @@ fn check_pin(federation: &Federation, write: &Write<'_>) -> Result<(), Cause> {
     if moves && let Some(why) = transfers::refusal(app, &pin, object, status) {
         return Err(Cause::new("spec.placement.pin.volumes", why));
     }
+    if moves && pin.volumes == Some(PinVolumes::Standby) {
+        let inherited = krake_node_catalog::tenants::constraints_of(catalog, &app.namespace);
+        if let Some(why) = transfers::exclusion(&federation.moment(), site, object, &inherited) {
+            return Err(Cause::new("spec.placement.pin.volumes", why));
+        }
+    }
     let is_up = active.is_some_and(|copy| copy.state == CopyState::Ready);
     let is_lost = |site: &String| {
         let (moment, mut members) = (federation.moment(), catalog.members().into_iter());

@@ -1,5 +1,7 @@
 //! Checks and warnings about moves with data, and standbys.
 
+use std::collections::BTreeMap;
+
 use krake_answers::transfers::{size, standby_trouble};
 use krake_model::application::{ApplicationStatus, Pin, PinVolumes};
 use krake_model::command::Action;
@@ -127,6 +129,35 @@ pub(super) fn refusal_at(world: &dyn World, site: &str) -> Option<String> {
     Some(format!(
         "{site} cannot copy volumes: {}",
         refusals?.first()?
+    ))
+}
+
+/// Why an Application may not start from its standby at a site: a constraint on labels excludes
+/// that. `inherited` are the constraints of its namespace.
+pub(super) fn exclusion(
+    world: &dyn World,
+    site: &str,
+    object: &Value,
+    inherited: &[String],
+) -> Option<String> {
+    let own = list(&object["spec"]["placement"], "require").iter();
+    let texts = (own.filter_map(Value::as_str)).chain(inherited.iter().map(String::as_str));
+    // Constraints on metrics do not parse without the definitions, and do not count.
+    let parse = |text| krake_spec::constraint::parse(text, &BTreeMap::new()).ok();
+    let require = Vec::from_iter(texts.filter_map(parse));
+    let backends = world
+        .sites()
+        .iter()
+        .filter(|state| state.target.site == site);
+    let broken = backends.map(|state| {
+        let mut checked = require
+            .iter()
+            .map(|rule| rule.check(&state.labels, &state.metrics));
+        checked.find_map(Result::err)
+    });
+    Some(format!(
+        "the standby is at {site}, which a constraint excludes ({}). To start there, first change that constraint",
+        broken.collect::<Option<Vec<_>>>()?.first()?
     ))
 }
 

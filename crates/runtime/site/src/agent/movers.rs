@@ -231,6 +231,11 @@ impl Movers {
                 if let Some((grant, holding)) = grant.zip(holding) {
                     note_grant(&holding, assignment, grant).await?;
                 }
+                drop(kept);
+                // The owner ends the transfer next, and has to know that its data is still here.
+                if !duty.is_last_move {
+                    (self.storage.publish_volumes(backend, &assignment.app)).await?;
+                }
                 state.kept.lock().insert(id.clone());
                 self.storage.refresh();
                 info!(app = %assignment.app, from = %transfer.from, "its volumes have arrived");

@@ -7,7 +7,7 @@ use super::*;
 
 impl Play {
     /// The claim `data` as a kept volume of the first site.
-    fn volume(&self, reason: &str) -> VolumeSpec {
+    pub(super) fn volume(&self, reason: &str) -> VolumeSpec {
         let app = &self.app;
         let volume = json!({"app": app.app, "uid": app.uid, "epoch": app.epoch(), "claim": "data",
             "source": "StatefulSet/db", "reason": reason, "since": self.world.now(), "id": "1",
@@ -19,7 +19,7 @@ impl Play {
     }
 
     /// Reports a ready copy until the assignment no longer changes.
-    fn settle_at(&mut self, site: u8) {
+    pub(super) fn settle_at(&mut self, site: u8) {
         let mut epoch = None;
         while std::mem::replace(&mut epoch, self.app.epoch()) != epoch {
             self.runs_at(site);

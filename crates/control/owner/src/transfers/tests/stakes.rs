@@ -20,7 +20,7 @@ fn outcomes(play: &Play, site: &str) -> Vec<Outcome> {
 }
 
 /// A database at the first site, with a complete standby at the third.
-fn with_standby(mut spec: Value) -> Play {
+pub(super) fn with_standby(mut spec: Value) -> Play {
     spec["standby"] = json!({});
     let mut play = database(spec);
     play.movers(|_| ());

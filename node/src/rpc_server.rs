@@ -141,20 +141,22 @@ impl Services {
             Request::Displace(_) | Request::Leave(..) | Request::Stay(..) => {
                 self.owner.exchange(request).await
             }
-            Request::Copies(reports) => {
-                let mut noted = Vec::new();
-                for bytes in reports {
-                    let taken = match report_of(from, &bytes) {
-                        Some(report) if self.owner.owns(&report.app) => {
-                            self.reports.send(report).await.is_ok()
-                        }
-                        _ => false,
-                    };
-                    noted.push(taken);
-                }
-                Reply::Noted(noted)
-            }
+            Request::Copies(reports) => Reply::Noted(self.take_reports(from, reports).await),
         }
+    }
+
+    /// Passes reports about copies to the owner. Returns for each whether this node is that.
+    async fn take_reports(&self, from: NodeId, reports: Vec<Vec<u8>>) -> Vec<bool> {
+        let mut noted = Vec::new();
+        for bytes in reports {
+            noted.push(match report_of(from, &bytes) {
+                Some(report) if self.owner.owns(&report.app) => {
+                    self.reports.send(report).await.is_ok()
+                }
+                _ => false,
+            });
+        }
+        noted
     }
 
     async fn findings(&self) -> Vec<(String, String)> {

@@ -28,8 +28,6 @@ use super::backup::{Summary, genesis_of, read_whole, record, summary};
 const REPLICAS_SKIPPED: u64 = 1000;
 /// Operations in one command, well below the limit.
 const OPERATIONS: usize = 100;
-/// The prefix of the wrapped keys of encrypted Secrets.
-const KEYS: &str = "keys/";
 
 /// The result of [`restore`], for its user.
 #[derive(Debug)]
@@ -125,7 +123,8 @@ pub async fn restore(config: &Config, paths: &[PathBuf]) -> anyhow::Result<Resto
     if let Some(before) = replaced {
         changed.extend(taken_over(&backup, before.node, own.node)?);
     }
-    let has_encrypted_secrets = (backup.groups()).any(|group| !backup.list(group, KEYS).is_empty());
+    let has_encrypted_secrets =
+        (backup.groups()).any(|group| !backup.list(group, records::KEYS).is_empty());
     let begun = now();
     for group in backup.groups() {
         let gaps = put(records::RESTORED, gaps(&backup, group, begun)?, Expect::Any);

@@ -1,6 +1,6 @@
 //! The recovery key of the federation, and the findings while there is none.
 
-use krake_answers::recovery::{PATH, UNENCRYPTED};
+use krake_answers::recovery::{CHECKS, PATH};
 use krake_seal::signed::Signer;
 
 use super::rights::object;
@@ -9,7 +9,7 @@ use super::*;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn users_see_their_own_unencrypted_secrets_until_there_is_a_key() {
     let node = Node::with_users().await;
-    let seen = async |user| node.ask_as(user, "GET", UNENCRYPTED, &Value::Null).await;
+    let seen = async |user| node.ask_as(user, "GET", CHECKS, &Value::Null).await;
     let (of_admin, of_user) = (seen('f').await.json(), seen('v').await.json());
     assert_eq!(of_admin["findings"], json!([]));
     assert!(of_admin["notes"][0].is_string() && of_user["notes"][0].is_null());

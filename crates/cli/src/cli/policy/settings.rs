@@ -55,7 +55,7 @@ pub struct Settings {
     /// Run only at sites that meet a constraint, such as 'country = DE'; repeatable. It replaces
     /// those on the same label or metric. See `krakectl help constraints`
     #[arg(short = 'L', long, value_name = "CONSTRAINT")]
-    require: Vec<String>,
+    pub require: Vec<String>,
     /// Weight of a metric in the choice of a site, such as carbon=0.5; repeatable
     #[arg(long, value_name = "METRIC=WEIGHT", value_parser = weight)]
     weight: Vec<(String, f64)>,

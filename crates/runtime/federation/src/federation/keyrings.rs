@@ -21,7 +21,7 @@ impl Federation {
     pub fn allowed_sites(&self, residency: &Residency) -> Sites {
         let committed = self.committed();
         let all = committed.sites.iter();
-        let allowed = all.filter(|site| residency.allows(&site.labels));
+        let allowed = all.filter(|site| residency.allows(&site.labels_of("")));
         allowed.map(|site| (site.node, site.name.clone())).collect()
     }
 

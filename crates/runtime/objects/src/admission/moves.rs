@@ -86,6 +86,22 @@ fn pin_of(object: &Value) -> Option<Pin> {
     object.app_view().pin().ok()?
 }
 
+/// Says why an application cannot be pinned to a site.
+fn check_site(federation: &Federation, app: &AppKey, site: &str) -> Result<(), String> {
+    let key = records::object_key("sites", "", site);
+    if federation.catalog.get(GroupId::META, &key).is_none() {
+        let site = site.escape_debug();
+        return Err(format!(
+            "there is no site `{site}`: `krakectl get sites` lists them"
+        ));
+    }
+    // The Application of a Job only inherits its pin.
+    match super::policy::exclusion(federation, &app.namespace, site) {
+        Some(why) if !app.is_job() => Err(format!("the site {site} is excluded by {why}")),
+        _ => Ok(()),
+    }
+}
+
 /// Refuses a new pin whose site or whose word about volumes cannot be used.
 fn check_pin(federation: &Federation, write: &Write<'_>) -> Result<(), Cause> {
     let (app, old, object) = (&write.app(), write.old, &*write.object);
@@ -94,23 +110,7 @@ fn check_pin(federation: &Federation, write: &Write<'_>) -> Result<(), Cause> {
         return Ok(());
     };
     let (catalog, site, name) = (&federation.catalog, &pin.site, &app.short_name());
-    if catalog
-        .get(GroupId::META, &records::object_key("sites", "", site))
-        .is_none()
-    {
-        let message = format!(
-            "there is no site `{}`: `krakectl get sites` lists them",
-            site.escape_debug()
-        );
-        return Err(Cause::new("spec.placement.pin.site", message));
-    }
-    // The Application of a Job only inherits its pin.
-    if !app.is_job()
-        && let Some(why) = super::policy::exclusion(federation, &app.namespace, site)
-    {
-        let message = format!("the site {site} is excluded by {why}");
-        return Err(Cause::new("spec.placement.pin.site", message));
-    }
+    check_site(federation, app, site).map_err(|why| Cause::new("spec.placement.pin.site", why))?;
     let active = status
         .copies
         .iter()

@@ -10,6 +10,7 @@ use krake_model::AppKey;
 use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::records;
 use krake_node_federation::federation::Federation;
+use krake_seal::keyring::Keyring;
 use krake_seal::signed::Signer;
 use krake_spec::residency::Residency;
 
@@ -77,6 +78,11 @@ pub async fn recover(
     let mut apps = BTreeSet::from_iter(keys.filter_map(|(key, _)| records::app_of_key(&key)));
     apps.retain(|app| catalog.entry(&records::app_key(app)).is_some());
     for app in apps {
+        let opens = |ring: Keyring| ring.open(&app, recovery).is_some();
+        let is_readable = federation.lacks_holder(&app).is_none();
+        if is_readable && !federation.keyring(&app).is_some_and(opens) {
+            continue;
+        }
         let result = pass_on(federation, &app, recovery).await;
         all.push(Recovered {
             application: app.to_string(),

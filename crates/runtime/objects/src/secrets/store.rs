@@ -109,7 +109,7 @@ pub async fn encrypt(
     // Another node may have stored a constraint just now. Without a quorum, the write fails anyway.
     let groups = [GroupId::META, catalog.group_of(&app)];
     let _ = catalog.catch_up_within(&groups, CATCH_UP_TIME).await;
-    let require = constraints(catalog, &app, Some(object).filter(|_| !is_secret));
+    let require = constraints(catalog, &app, (!is_secret).then_some(object));
     let plural = if is_secret { "secrets" } else { "applications" };
     let old = catalog.read(&records::object(plural, view.namespace(), view.name()));
     let old = old.map(|(old, _)| old).unwrap_or_default();

@@ -211,7 +211,8 @@ fn append(message: &Message, own_term: u64, log: &GroupLog) -> Result<(), Refuse
     if message.log_term == 0 && message.index > 0 {
         return Err(Refused::Entries);
     }
-    let mut term = message.log_term;
+    // For the same reason, it would take an entry of term 0 for one that it has.
+    let mut term = message.log_term.max(1);
     for (offset, entry) in message.entries.iter().enumerate() {
         let follows = entry.index == message.index + 1 + offset as u64
             && entry.term >= term

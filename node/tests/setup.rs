@@ -46,6 +46,7 @@ impl Machine {
     fn setup(&self, line: &str) -> Result<String, String> {
         let output = Command::new(env!("CARGO_BIN_EXE_krake-node"))
             .current_dir(&self.directory)
+            .env_remove("CI")
             .args("setup --config node.toml --address 127.0.0.1".split(' '))
             .args(["--set=api.listen=[]", "--set=federation.shards=1"])
             .arg("--set=peers.listen=['127.0.0.1:0']")

@@ -73,6 +73,7 @@ fn init_writes_the_key_to_the_current_directory_unless_it_runs_unattended() {
         }
         let mut node = Command::new(program("krake-node"));
         node.current_dir(directory)
+            .env_remove("CI")
             .env("KRAKE_NODE_CONFIG", "/dev/null")
             .args(line.split(' '))
             .args("--site.name oslo --federation.shards 1 --node.data_dir".split(' '));

@@ -106,6 +106,10 @@ impl Delivered {
     /// Writes a new key to a new file in the current directory, or else prints it on a terminal.
     /// `None` if neither reaches a person: any other output may be a log.
     pub fn by_default(data: Option<&Path>) -> Option<Self> {
+        // A pipeline deletes or publishes its directory, and its terminal is a log.
+        if std::env::var_os("CI").is_some() {
+            return None;
+        }
         let seed = new_seed().ok()?;
         let id = Signer::new(&seed).id().to_string();
         let name = format!("krake-{}.recovery", id.get(..NAME_DIGITS)?);

@@ -649,6 +649,10 @@ pub(super) async fn why(
         answer["slots"] = json!(Vec::from_iter(decisions));
         answer["jobs"] = json!(krake_workload::list(&object["status"], "jobs"));
         answer["defersJobs"] = super::jobs::defers_jobs(catalog, &key).into();
+        let imposed = krake_node_catalog::tenants::constraints_of(catalog, &key.namespace);
+        if !imposed.is_empty() {
+            answer["namespaceRequires"] = imposed.into();
+        }
         answer["now"] = json!(now.as_ref().map(|now| &now.decision));
         answer["moves"] = json!(now.as_ref().map(|now| &now.moves));
         if key.is_job() {

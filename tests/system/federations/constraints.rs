@@ -36,14 +36,13 @@ fn the_constraints_of_a_namespace_move_what_runs_and_users_only_narrow_them() {
     succeeded(&require(net, "eu = true, country = DE"));
     runs_only_at(net, "web", "dresden");
     let origin = "(set for the namespace)";
-    prints(net, "why web --details", origin);
+    prints(net, "why web", origin);
     answers(net, "dresden", "web.default.localhost", "site dresden");
     answers(net, "paris", "web.default.localhost", "404");
     refused(&ctl(net, "move web --to paris"), &["namespace"]);
 
     let french = requiring(app("french", "100m", "carbon"), "country = FR");
-    let said = ctl_with(net, "apply", &french);
-    let said = String::from_utf8([said.stdout, said.stderr].concat()).unwrap();
+    let said = succeeded(&ctl_with(net, "apply", &french));
     assert!(said.contains("administrator"), "{said}");
     says(net, "french", "Unplaceable");
 

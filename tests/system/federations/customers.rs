@@ -271,6 +271,9 @@ fn an_upgrade_closes_only_new_namespaces_until_the_operator_closes_the_others() 
     });
     refused(&ctl(net, "namespace suspend old"), &["upgrade finish"]);
     refused(&ctl(net, "site close paris --yes"), &["upgrade finish"]);
+    let constraint = json!({"metadata": {"annotations": {"krake.dev/require": "eu = true"}}});
+    let patched = node(net).request(Method::PATCH, "/api/v1/namespaces/old", Some(&constraint));
+    refused(&patched, &["upgrade finish"]);
     succeeded(&ctl(net, "upgrade finish"));
     succeeded(&ctl_with(net, "apply --wait", &web("new", "paris")));
     let becomes = |expected: [bool; 2]| {

@@ -45,6 +45,13 @@ pub struct Why {
     /// Whether a move with data lets no new Job start.
     #[serde(default, rename = "defersJobs")]
     pub defers_jobs: bool,
+    /// The constraints that an administrator has set for its namespace.
+    #[serde(
+        default,
+        rename = "namespaceRequires",
+        skip_serializing_if = "Vec::is_empty"
+    )]
+    pub namespace_requires: Vec<String>,
 }
 
 /// The field `job` of the answer about the Application of a plain Job.

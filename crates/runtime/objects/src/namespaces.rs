@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use krake_consensus::{Expect, Operation, ProposeError};
-use krake_model::keys::FINALIZER;
+use krake_model::keys::{FINALIZER, REQUIRE};
 use krake_model::kinds::{Storage, stored_as};
 use krake_model::plain::app_of;
 use krake_model::{GroupId, Revision, Viewed as _};
@@ -95,8 +95,10 @@ fn known(catalog: &Catalog) -> BTreeMap<String, Known> {
         let known = Known {
             revision: entry.modified,
             // The API notes each client that writes an object. The leader of the meta group does
-            // not write through the API.
-            is_written: fields.is_some() || object.view().is_deleted(),
+            // not write through the API. A client can clear that note, but not the constraints.
+            is_written: fields.is_some()
+                || object.view().is_deleted()
+                || object.view().has(REQUIRE),
         };
         (records::object_names(&key).1, known)
     });

@@ -405,3 +405,49 @@ async fn the_most_hosts_of_an_application_are_all_claimed() {
     let host = &node.shared.parts.federation.catalog;
     assert_eq!(host.list(GroupId::META, records::CLAIMS).len(), 400);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_user_who_may_write_a_namespace_cannot_remove_its_constraints() {
+    const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
+    const PATH: &str = "/api/v1/namespaces/own";
+    let node = Node::with_users().await;
+    let namespace = |annotations: Value| {
+        json!({"apiVersion": "v1", "kind": "Namespace",
+            "metadata": {"name": "own", "annotations": annotations}})
+    };
+    let german = json!({"krake.dev/require": "country = DE"});
+    let answer = node
+        .write("/api/v1/namespaces", &namespace(german.clone()))
+        .await;
+    assert!(answer.status.is_success(), "{}", answer.text);
+    let role = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole",
+        "metadata": {"name": "namespaces"},
+        "rules": [{"apiGroups": [""], "resources": ["namespaces"], "verbs": ["*"]}]});
+    node.create(&format!("{RBAC}/clusterroles"), &role).await;
+    let binding = super::rights::binding("namespaces", "n", "namespaces", false);
+    node.create(&format!("{RBAC}/clusterrolebindings"), &binding)
+        .await;
+    let stored = node
+        .until_answer(&node.token_of('n'), PATH, 200)
+        .await
+        .json();
+    let annotated = |annotations: Value| {
+        let mut object = stored.clone();
+        object["metadata"]["annotations"] = annotations;
+        object
+    };
+    for (method, body) in [
+        ("PUT", annotated(json!({}))),
+        (
+            "PUT",
+            annotated(json!({"krake.dev/require": "country = FR"})),
+        ),
+        ("DELETE", Value::Null),
+    ] {
+        let answer = node.ask_as('n', method, PATH, &body).await;
+        assert_eq!(answer.status, 403, "{}", answer.text);
+        assert!(answer.text.contains("resourcequotas"), "{}", answer.text);
+    }
+    let answer = node.ask_as('n', "PUT", PATH, &annotated(german)).await;
+    assert!(answer.status.is_success(), "{}", answer.text);
+}

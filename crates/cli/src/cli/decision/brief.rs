@@ -129,6 +129,10 @@ pub(super) fn text(app: &AppKey, why: &Why, now: Timestamp) -> String {
             (None, None) => add("outlook", "the node does not tell what would make it move"),
         }
     }
+    if !why.namespace_requires.is_empty() {
+        let all = why.namespace_requires.join(", ");
+        add("requires", &format!("`{all}` (set for the namespace)"));
+    }
     let is_free = |job: &JobStatus| job.state == JobState::Waiting && !job.held;
     let is_deferred = |job: &JobStatus| why.defers_jobs && is_free(job) && job.start <= now;
     for job in &why.jobs {

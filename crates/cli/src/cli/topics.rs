@@ -38,8 +38,8 @@ application that stays is degraded, and its condition PolicyMet explains why. Wh
 limit on load, its applications leave one at a time.
 
 Every site has the label site and, if its operator sets them, operator, country (also named
-location), place, grid-zone and others: see `krakectl describe site NAME`. A site with a country also
-has eu, which is true in the European Union and false elsewhere.
+location), place, grid-zone and others: see `krakectl describe site NAME`. A site with a country
+also has eu, which is true in the European Union and false elsewhere.
 
 An administrator can give a namespace constraints on labels, with its annotation krake.dev/require.
 They hold in addition to those of each application and Job.

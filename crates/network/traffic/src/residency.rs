@@ -13,7 +13,7 @@ use crate::directory::{App, Directory, Gateway};
 use crate::routes::Bounds;
 
 impl Directory {
-    /// The constraints on the traffic of an application. Those that a Job adds only choose its site.
+    /// The constraints on the traffic of an application. A Job's own ones only choose its site.
     fn residency<'a>(&'a self, app: &'a App) -> Option<&'a Residency> {
         let parent = app.parent.as_ref().and_then(|key| self.get(key));
         let residency = parent.map_or(&app.residency, |parent| &parent.residency);

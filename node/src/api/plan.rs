@@ -652,6 +652,10 @@ pub(super) async fn why(
             answer["excludedData"] = data.clone();
         }
         answer["defersJobs"] = super::jobs::defers_jobs(catalog, &key).into();
+        let imposed = krake_node_catalog::tenants::constraints_of(catalog, &key.namespace);
+        if !imposed.is_empty() {
+            answer["namespaceRequires"] = imposed.into();
+        }
         answer["now"] = json!(now.as_ref().map(|now| &now.decision));
         answer["moves"] = json!(now.as_ref().map(|now| &now.moves));
         if key.is_job() {

@@ -52,6 +52,13 @@ pub struct Why {
         skip_serializing_if = "Option::is_none"
     )]
     pub excluded_data: Option<krake_model::volume::ExcludedData>,
+    /// The constraints that an administrator has set for its namespace.
+    #[serde(
+        default,
+        rename = "namespaceRequires",
+        skip_serializing_if = "Vec::is_empty"
+    )]
+    pub namespace_requires: Vec<String>,
 }
 
 /// The field `job` of the answer about the Application of a plain Job.

@@ -67,4 +67,11 @@ fn a_caller_at_a_site_that_its_callee_excludes_is_not_green() {
     says(net, "front", "exclude paris");
     succeeded(&ctl(net, "move front --to dresden"));
     says(net, "front", "it can reach db");
+
+    // A new caller starts where its calls work, although stockholm has the better score.
+    let mut next = app("next", "100m", "carbon");
+    let pod = "/spec/source/manifests/0/spec/template/spec/containers";
+    *next.pointer_mut(pod).unwrap() = front.pointer(pod).unwrap().clone();
+    succeeded(&ctl_with(net, "apply --wait", &next));
+    runs_only_at(net, "next", "dresden");
 }

@@ -1,7 +1,7 @@
 //! What is stored about one application.
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -102,6 +102,8 @@ pub struct StoredApp {
     pub shown_running: Vec<String>,
     /// How it is reached. `None` if the node has not worked that out yet.
     pub reach: Option<Reach>,
+    /// The backends that a neighbour excludes whose Service it names, each with that neighbour.
+    pub barred: BTreeMap<String, String>,
     /// The other namespaces in its full names that offer a Service to its own.
     pub callees: BTreeSet<String>,
     /// Where the applications run that it wishes to be with, or apart from.
@@ -185,6 +187,7 @@ impl StoredApp {
             written: Vec::new(),
             shown_running: Vec::new(),
             reach: None,
+            barred: BTreeMap::new(),
             callees: BTreeSet::new(),
             neighbours: Neighbours::new(),
             inherited: None,

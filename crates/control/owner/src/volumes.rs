@@ -319,16 +319,7 @@ pub fn restrict(app: &StoredApp, memory: &Memory, problem: &mut Problem) {
                 .then(|| format!("this revision never became ready there ({})", failure.cause))
         });
     }
-    if let Some(tie) = app.reach.as_ref().and_then(|reach| reach.tie.as_ref()) {
-        prefer(problem, |site| {
-            let is_cut_off = is_other(site)
-                && !tie.backends.contains(&krake_traffic::gateway_name(
-                    &site.target.site,
-                    &site.target.backend,
-                ));
-            is_cut_off.then(|| format!("no gateway would connect it there with {}", tie.neighbour))
-        });
-    }
+    keep_connected(app, problem);
     left_behind::restrict(app, problem);
     if copying.is_none() && namesakes(app).next().is_some() {
         prefer(problem, |site| {
@@ -340,6 +331,29 @@ pub fn restrict(app: &StoredApp, memory: &Memory, problem: &mut Problem) {
     full_names::restrict(app, problem);
     problem.restrictions.hold = holds::hold(app, memory);
     crate::turns::narrow(memory, problem);
+}
+
+/// Prefers the sites at which the calls to and from its neighbours would work.
+fn keep_connected(app: &StoredApp, problem: &mut Problem) {
+    let current = problem.current.clone();
+    let other = |SiteState { target, .. }: &SiteState| {
+        let name = || krake_traffic::gateway_name(&target.site, &target.backend);
+        (current.as_ref() != Some(target)).then(name)
+    };
+    if !app.barred.is_empty() {
+        prefer(problem, |site| {
+            let callee = app.barred.get(&other(site)?)?;
+            Some(format!(
+                "it calls application {callee}, whose constraints exclude this site"
+            ))
+        });
+    }
+    if let Some(tie) = app.reach.as_ref().and_then(|reach| reach.tie.as_ref()) {
+        prefer(problem, |site| {
+            let is_cut_off = !tie.backends.contains(&other(site)?);
+            is_cut_off.then(|| format!("no gateway would connect it there with {}", tie.neighbour))
+        });
+    }
 }
 
 /// Why a copy with empty volumes cannot start at `target`.

@@ -111,6 +111,33 @@ impl Directory {
         })
     }
 
+    /// The backends that a neighbour excludes whose Service an application names, each with that
+    /// neighbour. `named` returns its hosts, while the directory does not have it yet.
+    pub fn barred(
+        &self,
+        key: &AppKey,
+        named: impl FnOnce() -> BTreeSet<String>,
+    ) -> BTreeMap<String, String> {
+        let apps = self.namespaces.get(&key.namespace);
+        let mut callees = (apps.into_iter().flat_map(|apps| apps.iter()))
+            .filter(|(name, app)| !app.residency.is_empty() && **name != key.name)
+            .peekable();
+        if callees.peek().is_none() {
+            return BTreeMap::new();
+        }
+        let named = self
+            .get(key)
+            .map_or_else(named, |app| app.offered.named.clone());
+        let mut all = BTreeMap::new();
+        for (name, callee) in callees {
+            if (callee.offered.services.iter()).any(|service| named.contains(&service.name)) {
+                let excluded = self.gateways.keys().filter(|at| self.excludes(callee, at));
+                all.extend(excluded.map(|at| (at.clone(), name.clone())));
+            }
+        }
+        all
+    }
+
     /// Warnings about the callers that the constraints of an application cut off.
     pub(crate) fn excluded_callers(&self, key: &AppKey) -> BTreeSet<String> {
         let mut all = BTreeSet::new();

@@ -17,6 +17,7 @@ use krake_spec::constraint::{self, Constraint};
 use krake_spec::definitions::Definitions;
 use krake_spec::{Defaults, resolve};
 use krake_workload::jobs::JobSettings;
+use krake_workload::services::named_hosts;
 use krake_workload::shipped::has_ended;
 use krake_workload::title;
 use serde::Deserialize;
@@ -67,6 +68,17 @@ impl Loaded {
     fn read_first_slot(mut self, federation: &Federation, group: GroupId) -> Option<Self> {
         let (app, catalog) = (&self.app.app, &federation.catalog);
         self.app.reach = federation.traffic.reach(app);
+        // The dispatcher gives a Job only the sites at which its calls work.
+        if let Some(directory) = federation
+            .traffic
+            .directory
+            .borrow()
+            .as_ref()
+            .filter(|_| !app.is_job())
+        {
+            let named = || named_hosts(self.object().manifests(), &app.namespace);
+            self.app.barred = directory.barred(app, named);
+        }
         let named = &self.app.outline.named_namespaces;
         self.app.callees = federation.traffic.offering(&app.namespace, named);
         self.app.unlisted = volumes::unlisted(catalog, app, &self.app.outline.claims);

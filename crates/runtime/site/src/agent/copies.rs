@@ -216,7 +216,7 @@ impl Copies {
         self.holder
             .unseal(app, &read, &mut orders, &mut duties)
             .await?;
-        super::secrets::decrypt_orders(&self.context.federation, app, &mut orders)?;
+        super::secrets::decrypt_orders(&self.context.federation, app, &mut orders, &mut duties)?;
         Ok((orders, duties))
     }
 

@@ -8,6 +8,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use flate2::{Compression, write::GzEncoder};
 use http::Method;
+use krake_testnet::client::NodeClient;
+use krake_testnet::state::Directory;
 use krake_tests::apps::{add_manifest, app, ctl, ctl_with, node, serving};
 use krake_tests::jobs::job;
 use krake_tests::sealed::{Rogue, files_with};
@@ -102,7 +104,7 @@ fn install(net: &Testnet, namespace: &str, require: &[&str]) {
         "metadata": {"namespace": namespace, "name": "vm"},
         "spec": {"placement": {"require": require}, "source": {"manifests": [machine]}}})),
     );
-    succeeded(&ctl(net, &format!("wait objects -n {namespace}")));
+    succeeded(&ctl(net, &format!("wait app objects -n {namespace}")));
     node(net).watch(
         &["jobs", "work", "-n", namespace],
         "the Job runs",
@@ -121,7 +123,12 @@ fn leaks(site: &Site, namespace: &str) -> String {
 fn identities(net: &Testnet, namespace: &str) -> Value {
     let revisions = ["objects", "web"].map(|name| {
         let all = node(net).raw(&format!("/v1/revisions/{namespace}/{name}"));
-        serde_json::from_slice::<Value>(&all.stdout).unwrap()
+        let mut all: Value = serde_json::from_slice(&all.stdout).unwrap();
+        for revision in all["revisions"].as_array_mut().unwrap() {
+            // Without a history, this is the last user who has changed the policy.
+            revision["changedBy"].take();
+        }
+        all
     });
     let mut running = Vec::new();
     for (site, plural) in net
@@ -175,10 +182,19 @@ fn an_excluded_site_stores_no_marked_value_whether_the_constraint_comes_first_or
     install(net, "later", &[]);
     assert_ne!(leaks(node(net), "later"), "");
     let before = identities(net, "later");
-    for name in ["vm", "web", "objects"] {
+    // No site runs machines, so `set --wait` would fail before it asks about the Secrets.
+    succeeded(&ctl(net, &format!("set vm -n later --require {ABROAD}")));
+    let mut query = String::new();
+    wait_for("the machine's user data is gone", SOON, || {
+        let answer = node(net).request(Method::POST, &format!("/v1/secrets/later/vm{query}"), None);
+        let answer: Value = serde_json::from_slice(&answer.stdout).unwrap();
+        query = format!("?since={}", answer["since"].as_u64()?);
+        answer["waitsFor"].is_null().then_some(())
+    });
+    for name in ["web", "objects"] {
         let said = succeeded(&ctl(
             net,
-            &format!("set {name} -n later --require {ABROAD} --wait"),
+            &format!("set {name} -n later --require {ABROAD} --wait --timeout 90s"),
         ));
         assert!(
             said.contains("have seen the present values of the Secrets (dresden)"),
@@ -193,7 +209,7 @@ fn an_excluded_site_stores_no_marked_value_whether_the_constraint_comes_first_or
     for name in ["web", "objects"] {
         let said = succeeded(&ctl(
             net,
-            &format!("set {name} -n later --require country=SE --wait"),
+            &format!("set {name} -n later --require country=SE --wait --timeout 90s"),
         ));
         assert!(said.contains("only stockholm holds the key"), "{said}");
         let ring = Rogue::at(net, "paris").read(&format!("keys/later/{name}"));
@@ -207,6 +223,20 @@ fn an_excluded_site_stores_no_marked_value_whether_the_constraint_comes_first_or
         at_site(net.site("stockholm"), "later", "web").filter(|value| value.ends_with("old"))
     });
     assert_eq!(leaks(node(net), "later"), "");
+}
+
+/// The error of a GET or a POST. The tests' usual client would repeat the request after a 503.
+fn refusal(net: &Testnet, path: &str, body: Option<&Value>) -> String {
+    let socket = Directory::new(net.directory()).unwrap().socket("dresden");
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    let answer = runtime.enable_all().build().unwrap().block_on(async {
+        let client = NodeClient::new("dresden", &socket)?;
+        match body {
+            Some(body) => client.post(path, body).await,
+            None => client.get(path).await,
+        }
+    });
+    format!("{:#}", answer.unwrap_err())
 }
 
 fn shop(net: &Testnet, require: &str) {
@@ -223,7 +253,7 @@ fn shop(net: &Testnet, require: &str) {
     wait_for("the site has the Secret", SOON, || {
         at_site(net.site("stockholm"), "shop", "plain")
     });
-    succeeded(&ctl(net, "wait objects -n shop"));
+    succeeded(&ctl(net, "wait app objects -n shop"));
 }
 
 #[test]
@@ -237,24 +267,27 @@ fn without_a_holder_values_are_unavailable_until_the_recovery_key_brings_them_ba
         value_in(&node(net).get(&["secrets", "plain", "-n", "shop"]).unwrap()),
         wanted
     );
-    succeeded(&ctl(net, "set -n shop --require country=SE --wait"));
+    succeeded(&ctl(
+        net,
+        "set -n shop --require country=SE --wait --timeout 90s",
+    ));
     refused(
         &ctl_with(net, "apply", &web("shop", "new", &["country=ES"])),
         &["no site meets"],
     );
 
     net.run(&["chaos", "kill", "stockholm"]);
-    let says = [
-        "ServiceUnavailable",
-        "no site with their key answers (stockholm)",
-    ];
     wait_for("the others have a quorum", SOON, || {
         node(net).get(&["secrets", "-A"])
     });
-    for path in [path("shop", "plain"), path("shop", "")] {
-        refused(&node(net).raw(&path), &says);
+    let third = secret("shop", "third", "new");
+    for (name, body) in [("plain", None), ("", None), ("", Some(&third))] {
+        let error = refusal(net, &path("shop", name), body);
+        assert!(
+            error.contains("503") && error.contains("no site with their key answers (stockholm)"),
+            "{error}"
+        );
     }
-    refused(&node(net).apply(&secret("shop", "third", "new")), &says);
     node(net).delete(&["secrets", "other", "-n", "shop"]);
     crate::health::prints(net, "doctor", &["shop/objects", "recovery-key use"]);
     let recover = format!("recovery-key use {}", net.recovery_key_file().display());
@@ -264,14 +297,20 @@ fn without_a_holder_values_are_unavailable_until_the_recovery_key_brings_them_ba
     );
     succeeded(&ctl(net, "set -n shop --require country=FR"));
     assert!(succeeded(&ctl(net, &recover)).contains("paris"));
-    let said = succeeded(&ctl(net, "set -n shop --require country=FR --wait"));
+    let said = succeeded(&ctl(
+        net,
+        "set -n shop --require country=FR --wait --timeout 90s",
+    ));
     assert!(said.contains("stockholm does not answer"), "{said}");
     assert_eq!(at_site(net.site("paris"), "shop", "plain"), Some(wanted));
     assert_eq!(leaks(node(net), "shop"), "");
 
     net.run(&["chaos", "restart", "stockholm"]);
     wait_for("the returned site has nothing left", SOON, || {
-        let said = succeeded(&ctl(net, "set -n shop --require country=FR --wait"));
+        let said = succeeded(&ctl(
+            net,
+            "set -n shop --require country=FR --wait --timeout 90s",
+        ));
         (!said.contains("does not answer")).then_some(())
     });
     assert_eq!(leaks(net.site("stockholm"), "shop"), "");

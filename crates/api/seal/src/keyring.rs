@@ -190,12 +190,11 @@ mod tests {
             signer(RECOVERY).id().to_string(),
         );
         let stored = json!({"holders": {&node: "site-1"}, "recovery": recovery,
-            "wrapped": {&node: "GOLDEN"},
+            "wrapped": {&node: "nPwWz4/VgpKnWQxW9Mppi6BAWHlv9S3GHQKwKIgL903ASPnQMYKg4FIrH/eTBqVIk+eA3o+IX5oNS1y3uvi0+Y9tHUP7r+PYpLWenazOa6g="},
             "needsPurge": false, "usedSince": "1970-01-01T00:00:00.000Z"});
         let ring: Keyring = serde_json::from_value(stored.clone()).unwrap();
-        assert_eq!(json!(ring), stored, "{}", json!(first(&to(&[1], &[]))));
-        let keys = ring.open(&app(), &signer(1));
-        let keys = keys.unwrap_or_else(|| panic!("{}", json!(first(&to(&[1], &[])))));
+        assert_eq!(json!(ring), stored);
+        let keys = ring.open(&app(), &signer(1)).unwrap();
         assert!(keys.includes(&Keys::new([7; 32])));
     }
 }

@@ -16,6 +16,7 @@ pub mod store;
 use std::collections::BTreeSet;
 
 use krake_consensus::Entry;
+use krake_model::application::CopyRole;
 use krake_model::plain::{APP, JOB_PREFIX};
 use krake_model::{AppKey, GroupId, NodeId, Viewed as _};
 use krake_node_catalog::catalog::{Catalog, parse};
@@ -96,7 +97,11 @@ fn recipients(
         slots.extend(own.into_iter().map(|(_, slot, _)| slot));
     }
     let mut running = federation.allowed_sites(&Residency::default());
-    running.retain(|node, _| slots.iter().any(|slot| slot.copy_at(*node).is_some()));
+    // A copy that is being deleted needs no values, and at a lost site it would stay for ever.
+    running.retain(|node, _| {
+        let mut copies = slots.iter().filter_map(|slot| slot.copy_at(*node));
+        copies.any(|copy| copy.role != CopyRole::Deleting)
+    });
     Ok(Recipients {
         allowed: federation.allowed_sites(residency),
         running,

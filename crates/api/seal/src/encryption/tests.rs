@@ -144,5 +144,12 @@ fn the_stored_form_stays() {
     let secret = json!({"kind": "Secret", "stringData": {"host": "db"}});
     let mut records = [json!({"manifests": [secret]})];
     with_cipher(&Keys::new([1; 32]), |cipher| cipher.convert(&mut records)).unwrap();
-    assert_eq!(records[0].to_string(), r#"GOLDEN"#);
+    assert_eq!(
+        records[0].to_string(),
+        concat!(
+            r#"{"manifests":[{"kind":"Secret","krake.dev/encrypted":{"#,
+            r#""digests":{"cb5b2bbb333c2e51":"46b0d9086ce750c3"},"key":"web","services":{"host":"db:1"}},"#,
+            r#""stringData":{"host":"krake+sealed+v1+AAlpOJSyqaHQCItmdqxFIFGnr5ULWGsM2VD7b6awdXpG"}}]}"#
+        )
+    );
 }

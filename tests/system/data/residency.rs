@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use krake_tests::apps::{ctl, node};
 use krake_tests::helm::Helm;
 use krake_tests::sealed::files_with;
-use krake_tests::{Testnet, refused, run_within, succeeded, wait_for};
+use krake_tests::{Site, Testnet, refused, run_within, succeeded, wait_for};
 use serde_json::json;
 
 use crate::{App, FIRST, MACHINE, SOON, has_reason};
@@ -22,16 +22,22 @@ fn value(net: &Testnet, secret: &str, key: &str) -> Option<String> {
     String::from_utf8(STANDARD.decode(secret["data"][key].as_str()?).ok()?).ok()
 }
 
-/// Asserts that the German site has no text in its node's files, a new backup, or a volume.
-fn germany_lacks(net: &Testnet, texts: &[&str]) {
-    let volumes = node(net).kubeconfig.with_file_name("tmp");
+/// The files in the volumes of a site that have a text.
+fn volumes_with(site: &Site, text: &str) -> String {
+    let volumes = site.kubeconfig.with_file_name("tmp");
+    let found = run_within(
+        Command::new("grep")
+            .args(["-rlaF", "--", text])
+            .arg(volumes),
+        SOON,
+    );
+    String::from_utf8_lossy(&found.stdout).into_owned()
+}
+
+/// Asserts that a site has no text in its node's files, a new backup, or a volume.
+fn lacks(site: &Site, texts: &[&str]) {
     for text in texts {
-        assert_eq!(files_with(node(net), text), "");
-        let found = run_within(
-            Command::new("grep").args(["-rlaF", text]).arg(&volumes),
-            SOON,
-        );
-        assert_eq!(String::from_utf8_lossy(&found.stdout), "");
+        assert_eq!(files_with(site, text) + &volumes_with(site, text), "");
     }
 }
 
@@ -65,7 +71,7 @@ fn a_generated_password_survives_every_accident_and_stays_out_of_the_excluded_co
     );
     app.until("has a standby", |status| has_reason(status, "Refreshed"));
     succeeded(&helm());
-    germany_lacks(net, &marks);
+    lacks(node(net), &marks);
 
     net.run(&["chaos", "kill", FIRST]);
     app.until("has failed over", |status| {
@@ -83,9 +89,29 @@ fn a_generated_password_survives_every_accident_and_stays_out_of_the_excluded_co
         log.contains(&format!("{FIRST} {password}\n{SECOND} {password}\n")),
         "{log}"
     );
-    germany_lacks(net, &marks);
+    lacks(node(net), &marks);
 
-    // Both allowed sites are lost, and the federation restarts from the excluded site's backup.
+    // The standby at a site that is excluded later gets no further write, and is named.
+    app.until("has a standby again", |status| {
+        status["standby"]["site"] == FIRST && has_reason(status, "Refreshed")
+    });
+    let said = succeeded(&set("--require country=FR --wait"));
+    assert!(said.contains("krakectl delete volume"), "{said}");
+    let row = "marked-row-8c4e2a6f";
+    succeeded(&ctl(
+        net,
+        &format!("-n vault exec objects -- cp /proc/self/cmdline /data/{row}"),
+    ));
+    app.until("has no standby", |status| {
+        has_reason(status, "DataAtExcludedSite") && !has_reason(status, "Refreshed")
+    });
+    succeeded(&helm());
+    assert_ne!(volumes_with(net.site(SECOND), row), "");
+    assert_ne!(volumes_with(net.site(FIRST), &password), "");
+    assert_eq!(files_with(net.site(FIRST), &password), "");
+    lacks(net.site(FIRST), &[row, marks[1]]);
+
+    // Both other sites are lost, and the federation restarts from the excluded site's backup.
     let backup = net.directory().join("backup").display().to_string();
     succeeded(&node(net).node(&["backup", &backup], SOON));
     for site in [FIRST, SECOND] {

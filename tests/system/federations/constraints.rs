@@ -65,6 +65,7 @@ fn a_caller_at_a_site_that_its_callee_excludes_is_not_green() {
     let said = succeeded(&ctl_with(net, "apply", &requiring(db, "country = DE")));
     assert!(said.contains("front calls it from paris"), "{said}");
     says(net, "front", "exclude paris");
+    crate::health::prints(net, "doctor", &["default/front", "cannot reach a Service"]);
     succeeded(&ctl(net, "move front --to dresden"));
     says(net, "front", "it can reach db");
 

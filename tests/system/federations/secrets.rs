@@ -290,6 +290,13 @@ fn without_a_holder_values_are_unavailable_until_the_recovery_key_brings_them_ba
     }
     node(net).delete(&["secrets", "other", "-n", "shop"]);
     crate::health::prints(net, "doctor", &["shop/objects", "recovery-key use"]);
+    // No holder can wrap the key for a new recovery key, so the old one stays the right one.
+    let new_key = net.directory().join("new.recovery").display().to_string();
+    succeeded(&ctl(net, &format!("recovery-key create {new_key} --yes")));
+    refused(
+        &ctl(net, &format!("recovery-key use {new_key}")),
+        &["another recovery key"],
+    );
     let recover = format!("recovery-key use {}", net.recovery_key_file().display());
     refused(
         &ctl(net, &recover),

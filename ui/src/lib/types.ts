@@ -330,6 +330,18 @@ export interface Epoch {
   term: number;
 }
 
+/**
+ * An application's data at sites that its constraints on labels exclude: `status.excludedData`.
+ */
+export interface ExcludedData {
+  /** The command that deletes the kept volumes among these. */
+  command?: string;
+  /** Whether the list is about to change without its user. */
+  isChanging?: boolean;
+  /** One sentence for each volume, standby or old copy, which begins with its site. */
+  items: string[];
+}
+
 /** The mean of a metric in the coming hours. */
 export interface Expected {
   /** The number of hours, with the present one. */
@@ -1115,6 +1127,8 @@ export interface Why {
   decision: DecisionRecord | null;
   /** Whether a move with data lets no new Job start. */
   defersJobs: boolean;
+  /** Its data at sites that its constraints exclude. */
+  excludedData?: ExcludedData;
   /** Its health now. */
   health: Health | null;
   /** Earlier decisions, newest first. */
@@ -1123,6 +1137,8 @@ export interface Why {
   jobs: JobStatus[];
   /** What would make it move, after the words "it moves". Absent at several sites. */
   moves: string | null;
+  /** The constraints that an administrator has set for its namespace. */
+  namespaceRequires?: string[];
   /** What the answering node would decide now. */
   now: DecisionRecord | null;
   /** What the answering node would decide now for each slot. */

@@ -150,6 +150,8 @@ names! {
         Reachable(&[(NeighboursReachable, true)]): "it reaches all Services in its manifests",
         Unreachable(&[(NeighboursReachable, false)]):
             "one is unreachable, or [lacks an offer](../networking.md#call-another-namespace)",
+        CallExcluded(&[(NeighboursReachable, false)]):
+            "gateways refuse a call [because of a constraint](networking.md#calls-and-constraints)",
         Refused(&[(Stalled, true), (Ready, false), (Synced, false)]): "its site refuses this version of a plain object",
         NoLiveCopy(&[(Ready, false), (Available, false)]): "no live site runs this plain object",
     }

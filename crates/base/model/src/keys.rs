@@ -30,6 +30,7 @@ pub enum Role {
     Annotation,
     LabelAndAnnotation,
     Finalizer,
+    Field,
 }
 
 /// Who may write a key.
@@ -137,6 +138,8 @@ keys! {
         EARLIER("krake.dev/earlier-uses", "Application", Krake(Annotation)):
             "its [restricted fields](site-policy.md#fields-that-affect-other-namespaces) that \
             every site admits",
+        ENCRYPTED("krake.dev/encrypted", "Secret, machine", Krake(Field)):
+            "that its values are shown [encrypted](../residency.md#while-no-holder-answers)",
         APP_LABEL("krake.dev/app", "pod, Job or claim of a site", Reserved(Label)):
             "its application",
         SITE_LABEL("krake.dev/site", "pod, Job or claim of a site; ledger", Reserved(Label)):

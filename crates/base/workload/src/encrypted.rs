@@ -10,7 +10,7 @@ use crate::full_names;
 use crate::services::{named_hosts, settings};
 
 /// The field of a manifest, a patch or a plain Secret that has its [`Note`].
-pub const NOTE: &str = "krake.dev/encrypted";
+pub const NOTE: &str = krake_model::keys::ENCRYPTED;
 
 /// What the encrypting node stores beside the values.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -221,7 +221,7 @@ pub enum Command {
     /// Limit the operators of sites to their own site, or end that
     #[command(subcommand)]
     Operators(OperatorsCommand),
-    /// Show, create or use the recovery key, which opens the Secrets of the whole federation
+    /// Show, create or use the recovery key for encrypted Secrets
     ///
     /// Without this key, the federation encrypts no Secrets. Keep it offline. Without a subcommand,
     /// this shows whether there is one, and its public id. Only administrators may use it.

@@ -258,6 +258,14 @@ impl Directory {
         ))
     }
 
+    /// Whether constraints keep `app` at the backend `from` from a Service of another namespace.
+    pub(crate) fn has_breaching_call(&self, namespace: &str, app: &App, from: &str) -> bool {
+        wanted(Some(app), &app.offered.calls).any(|wanted| {
+            let callee = self.callee(namespace, &wanted);
+            callee.is_some_and(|callee| self.is_breach(app, callee.offer(), from))
+        })
+    }
+
     /// Ties an application of `namespace` to the Services that it calls in others. Returns those
     /// that it reaches, and its problems.
     pub(crate) fn tie_to_callees(

@@ -170,7 +170,11 @@ impl Directory {
                     format!("it can reach {}", reached.join(", ")),
                 )
             };
-            let failed = Finding::failed(NeighboursReachable, Reason::Unreachable, problems);
+            let reason = match !problems.is_empty() && self.is_cut_off(namespace, app, &offers) {
+                true => Reason::CallExcluded,
+                false => Reason::Unreachable,
+            };
+            let failed = Finding::failed(NeighboursReachable, reason, problems);
             reach
                 .findings
                 .extend(failed.or_else(|| (!reached.is_empty()).then(good)));
@@ -180,6 +184,34 @@ impl Directory {
         }
         self.tie_to_callers(namespace, &mut all);
         all
+    }
+
+    /// Whether constraints keep a copy of an application from a Service that it names.
+    fn is_cut_off(
+        &self,
+        namespace: &str,
+        app: &App,
+        offers: &BTreeMap<&str, Vec<Offer<'_>>>,
+    ) -> bool {
+        let named = app
+            .offered
+            .named
+            .iter()
+            .filter_map(|host| offers.get(&**host));
+        let named = Vec::from_iter(named);
+        app.active.iter().any(|at| {
+            let mut meant = (named.iter())
+                .map(|namesakes| self.meant(namesakes, &self.namespaces[namespace], at));
+            meant.any(|offer| self.is_breach(app, offer, at))
+                || self.has_breaching_call(namespace, app, at)
+        })
+    }
+
+    /// Whether constraints keep `caller` at the backend `from` from each copy of a Service.
+    pub(crate) fn is_breach(&self, caller: &App, offer: &Offer<'_>, from: &str) -> bool {
+        let there = self.called(Some(caller), offer, from);
+        self.breach((Some(caller), offer.app), from, there)
+            .is_some()
     }
 
     /// The backends at which a call from the backend `at` would work after a move of one side.
@@ -475,7 +507,9 @@ impl Directory {
         let mut warnings: Vec<String> = unreached.chain(uncertified).collect();
         warnings.extend(next.withheld(&key.name, &apps[&key.name], &offers));
         warnings.extend(next.portless(key));
-        warnings.extend(next.excluded_callers(key).into_iter().take(PROBLEMS_MAX));
+        let callers = next.excluded_callers(key, backends);
+        warnings.extend(callers.into_iter().take(PROBLEMS_MAX));
+        warnings.extend(next.excluded_clients(&apps[&key.name], backends));
         warnings
     }
 }

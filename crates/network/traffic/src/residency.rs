@@ -138,8 +138,9 @@ impl Directory {
         all
     }
 
-    /// Warnings about the callers that the constraints of an application cut off.
-    pub(crate) fn excluded_callers(&self, key: &AppKey) -> BTreeSet<String> {
+    /// Warnings about the callers that the constraints of an application cut off, at whichever of
+    /// `backends` it runs.
+    pub(crate) fn excluded_callers(&self, key: &AppKey, backends: &[String]) -> BTreeSet<String> {
         let mut all = BTreeSet::new();
         let Some(app) = self.get(key).filter(|app| self.residency(app).is_some()) else {
             return all;
@@ -158,17 +159,50 @@ impl Directory {
                     }
                 }
             });
-            let is_cut_off = |at: &&String| self.excludes(app, at) && !self.excludes(caller, at);
-            if calls && let Some(at) = caller.active.iter().find(is_cut_off) {
+            let refusal = |at: &String| {
+                let breach = |there: &String| self.breach((Some(caller), app), at, Some(there));
+                Some((at.clone(), backends.iter().map(breach).min()??))
+            };
+            if calls
+                && other != *key
+                && let Some((at, why)) = caller.active.iter().find_map(refusal)
+            {
                 let who = match is_neighbour {
                     true => format!("application {}", other.name),
                     false => format!("namespace {}", other.namespace),
                 };
                 all.insert(format!(
-                    "{who} calls it from {at}, which its constraints exclude. Gateways refuse such calls: give the caller the same constraints"
+                    "{who} calls it from {at}, and gateways will refuse that: {why}"
                 ));
             }
         }
         all
+    }
+
+    /// Warnings about the public entrances that the constraints of an application close, at
+    /// whichever of `backends` it runs.
+    pub(crate) fn excluded_clients(&self, app: &App, backends: &[String]) -> Vec<String> {
+        let mut all = self.gateways.values();
+        if !all.any(|gateway| !app.allows(gateway) && !gateway.announcement.public.is_empty())
+            && self.residency(app).is_none()
+        {
+            return Vec::new();
+        }
+        let closed = app.offered.entrances.iter().filter_map(|entrance| {
+            let public = self.public_gateways(app, entrance);
+            let paths = public.iter().flat_map(|(from, _)| {
+                let allows = |_: &str, relay: &Gateway| app.allows(relay);
+                backends.iter().map(move |at| self.lacks_relay(from, at, allows))
+            });
+            let why = match public.is_empty() {
+                true => format!(
+                    "no gateway that its constraints allow takes public traffic: the operator of an allowed site has to set `gateway.{}`",
+                    entrance.protocol
+                ),
+                false => paths.min()??,
+            };
+            Some(format!("clients will not reach {}, because {why}", entrance.name))
+        });
+        closed.collect()
     }
 }

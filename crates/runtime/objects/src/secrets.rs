@@ -222,7 +222,7 @@ pub(crate) fn warnings(
     seen.retain(|node, _| !allowed.contains_key(node));
     if has_secrets && !allowed.is_empty() && !seen.is_empty() {
         warnings.push(format!(
-            "the excluded sites have seen the present values of the Secrets ({}), and earlier backups have them. Change the values that they must not know",
+            "the excluded sites have seen the present values of the Secrets ({}). Earlier backups have them, and so may the etcd of a cluster that has run the application. Change the values that they must not know",
             itertools::join(BTreeSet::from_iter(seen.into_values()), ", ")
         ));
     }

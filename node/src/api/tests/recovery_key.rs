@@ -27,7 +27,7 @@ async fn users_see_their_own_unencrypted_secrets_until_there_is_a_key() {
         let path = format!("/apis/krake.dev/v1/namespaces/{namespace}/applications");
         node.create(&path, &app).await;
     }
-    let named = async |user| seen(user).await.json()["findings"][0]["applications"].take();
+    let named = async |user| seen(user).await.json()["findings"][0]["applications"].clone();
     assert_eq!(named('f').await, json!(["other/db", "own/db"]));
     assert_eq!(named('v').await, json!(["own/db"]));
     assert_eq!(named('n').await, Value::Null);

@@ -127,6 +127,10 @@ impl Rules<'_> {
                 "lacks a certificate",
                 "see docs/operate/https.md, or expose it with --https=false --redirect=false".to_owned(),
             ),
+            (NeighboursReachable, false) if one.reason == Reason::CallExcluded => (
+                "cannot reach a Service that it names",
+                "see docs/reference/networking.md#calls-and-constraints".to_owned(),
+            ),
             // Any text that looks like a host counts, also that of a Service which only a site has.
             (NeighboursReachable, false) if !self.status.is_ready() && self.found.iter().any(|(state, _)| state.is_trouble()) => ("cannot reach a Service that it names", "see docs/networking.md".to_owned()),
             (PolicyMet | Https, true) | (JobsFailing, false) | (WishesMet | Stalled | NeighboursReachable, _)
@@ -163,7 +167,7 @@ impl Rules<'_> {
             | WishesMet | WishesBroken | Available | NoCopyReady | NewVolumes | DataLooksLost | Copied | Copying
             | DowntimeTooLong | CopyFailed | Refreshed | NoStandby | FirstCopy | RefreshFailed | Aging | TooOld
             | StandbyUsed | OlderData | RunFailed | Published | NotPublished | Unproven | NoGateway | Certified | NoCertificate | Withheld
-            | Reachable | Unreachable | NoLiveCopy => self.pods(message, since),
+            | Reachable | Unreachable | CallExcluded | NoLiveCopy => self.pods(message, since),
         }
     }
 

@@ -123,6 +123,16 @@ fn data_at_an_excluded_site_is_one_finding_even_if_nothing_runs() {
 }
 
 #[test]
+fn a_ready_caller_is_degraded_if_a_constraint_cuts_it_off() {
+    for (reason, state) in [("CallExcluded", Degraded), ("Unreachable", Healthy)] {
+        let mut running = app(&[web()], "Running", Some(2));
+        let conditions = running["status"]["conditions"].as_array_mut().unwrap();
+        conditions.push(condition("NeighboursReachable", false, reason));
+        assert_eq!(of(&running, &view(0)).health.state, state);
+    }
+}
+
+#[test]
 fn a_job_has_its_own_words_and_is_never_late() {
     let job = workload("Job", "sum", "");
     let waits = json!([{"name": "sum", "site": "oslo", "state": "Waiting", "submitted": START, "start": START, "deadline": START}]);

@@ -62,7 +62,7 @@ pub(super) async fn await_removal(
             if !last.excluded.is_empty() && last.remains.is_empty() {
                 let whose = subject(target);
                 (session.ui).note(&format!(
-                    "no excluded site stores a readable Secret of {whose}"
+                    "no node at an excluded site stores a readable Secret of {whose}"
                 ));
             }
             return Ok(());

@@ -48,6 +48,10 @@ fn a_call_needs_sites_and_a_relay_that_both_ends_allow() {
         let found = problems(&directory, "front");
         assert!(found.contains(problem), "{from} {there}: {found}");
         assert_eq!(found.is_empty(), problem.is_empty(), "{found}");
+        let mut findings = reach(&directory, "front").findings.into_iter();
+        let is_excluded =
+            findings.any(|it| it.reason == krake_model::condition::Reason::CallExcluded);
+        assert_eq!(is_excluded, !problem.is_empty(), "{found}");
         Arc::make_mut(&mut directory.tenants).are_apart = false;
         assert_eq!(problems(&directory, "front"), "");
         assert!(directory.routes(from, None).bounds.is_empty());
@@ -75,6 +79,29 @@ fn a_new_constraint_names_the_callers_that_it_cuts_off() {
     let changed = read(&key, &german(spec("db", "")), &[]);
     let warnings = directory.warnings(&key, changed, &["bonn".to_owned()]);
     assert!(warnings[0].starts_with("application front calls it from paris"));
+}
+
+#[test]
+fn a_new_constraint_says_that_it_excludes_the_only_relay_and_the_only_public_gateway() {
+    let mut directory = with_germany();
+    for name in ["berlin", "bonn"] {
+        let gateway = Arc::make_mut(&mut directory.gateways).get_mut(name);
+        gateway.unwrap().announcement.public.clear();
+    }
+    let mut db = spec("db", "");
+    db["expose"] = json!([{"service": "db"}]);
+    run(&mut directory, "front", &spec("front", "db"), "berlin");
+    run(&mut directory, "db", &db, "bonn");
+    let key = AppKey::new("shop", "db");
+    let warnings = |spec| directory.warnings(&key, read(&key, spec, &[]), &["bonn".to_owned()]);
+    assert_eq!(warnings(&db), [""; 0]);
+    let constrained = german(db.clone());
+    let said = warnings(&constrained).join("\n");
+    assert!(
+        said.contains("calls it from berlin") && said.contains("only dial out"),
+        "{said}"
+    );
+    assert!(said.contains("clients will not reach db"), "{said}");
 }
 
 #[test]

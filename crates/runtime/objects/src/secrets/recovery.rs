@@ -30,9 +30,16 @@ async fn pass_on(
     let recovery = recovery_key(federation, &app.namespace).context("its namespace is sealed")?;
     for _ in 0..ATTEMPTS {
         let (mut ring, entry) = catalog.read(&key).context("its key cannot be read")?;
+        let other = ring.recovery;
+        ensure!(
+            ring.open(app, own).is_some(),
+            "its key is wrapped for another recovery key, {other}"
+        );
         let residency = Residency::parse(constraints(catalog, app, None));
         let to = recipients(federation, app, &residency, recovery)?;
-        if let Some(next) = ring.next(app, own, &to, rand::random()) {
+        // Without a new holder, the keyring stays as it is, so that the same key works next time.
+        let is_useful = |next: &Keyring| !federation.heard(&next.holders).is_empty();
+        if let Some(next) = ring.next(app, own, &to, rand::random()).filter(is_useful) {
             let (group, write) = (
                 catalog.group_of(app),
                 key.put(&next, Expect::Revision(entry.modified)),
@@ -48,11 +55,6 @@ async fn pass_on(
         }
         let heard = federation.heard(&ring.holders).into_iter();
         let heard = BTreeSet::from_iter(heard.map(|node| ring.holders[&node].clone()));
-        ensure!(
-            !heard.is_empty() || ring.open(app, own).is_some(),
-            "its key is wrapped for another recovery key, {}",
-            ring.recovery
-        );
         ensure!(
             !heard.is_empty(),
             "no site that meets {residency} answers: let one join, or change the constraint with `krakectl set`, and repeat this command"

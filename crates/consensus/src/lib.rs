@@ -85,8 +85,8 @@
 //! Further methods of [`Host`]: [`submit`](Host::submit) is for writes of clients,
 //! [`list`](Host::list) reads a range, [`follow`](Host::follow) watches a group from a revision on,
 //! [`close`](Host::close) makes reads of several groups consistent, and
-//! [`staleness`](Host::staleness) says how old a local read may be. A write of [`PURGE_KEY`] removes
-//! replaced values from the files of all nodes.
+//! [`staleness`](Host::staleness) says how old a local read may be. A write of [`PURGE_KEY`]
+//! removes replaced values from the files of all nodes.
 //!
 //! # Reading the code
 //!

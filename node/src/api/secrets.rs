@@ -24,7 +24,8 @@ use super::guard::Admitted;
 
 const PARTIAL: &str = "some secret values are shown encrypted, because no site with their key answers: `krakectl doctor` names them";
 
-/// The Secrets without whose values a request fails. Tables and lists over all namespaces need none.
+/// The Secrets without whose values a request fails. Tables and lists over all namespaces need
+/// none.
 fn needed(asked: &Asked, request: &Request) -> Option<LabelSelector> {
     let accept = request.headers().get(header::ACCEPT);
     let first = accept.and_then(|it| it.to_str().ok()?.split(',').next());
@@ -59,7 +60,8 @@ async fn opened(store: &SecretStore, line: Bytes) -> Result<Bytes, ApiError> {
     }
 }
 
-/// A watch with decrypted events. It ends with an error event if it needs values that it cannot get.
+/// A watch with decrypted events. It ends with an error event if it needs values that it cannot
+/// get.
 fn watched(store: Arc<SecretStore>, events: Body) -> Body {
     let next = |state: Option<(Arc<SecretStore>, axum::body::BodyDataStream)>| async move {
         let (store, mut events) = state?;

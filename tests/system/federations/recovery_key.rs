@@ -8,7 +8,8 @@ use std::time::Duration;
 use krake_seal::file;
 use krake_seal::signed::Signer;
 use krake_tests::apps::{add_manifest, app_with, ctl, ctl_with};
-use krake_tests::{Testnet, program, refused, run_within, succeeded};
+use krake_tests::sealed::Rogue;
+use krake_tests::{Testnet, program, refused, run_within, succeeded, wait_for};
 use serde_json::json;
 
 use crate::health::prints;
@@ -113,7 +114,16 @@ fn constrained_secrets_are_a_finding_until_the_upgrade_has_given_out_the_key() {
         &[readable, "default/payments", "upgrade finish"],
     );
 
+    let is_encrypted = || {
+        let stored = Rogue::at(net, "dresden").read("applications/default/payments");
+        stored.to_string().contains("krake.dev/encrypted")
+    };
+    assert!(!is_encrypted());
+
     assert!(succeeded(&ctl(net, "upgrade finish")).contains("recovery key: "));
+    wait_for("the Secret is encrypted", SOON, || {
+        is_encrypted().then_some(())
+    });
     assert!(succeeded(&ctl(net, "recovery-key")).contains(&id_in(&path)));
     assert!(!said(&ctl(net, "doctor")).contains(readable));
     assert!(!succeeded(&ctl(net, "upgrade finish")).contains("recovery key: "));

@@ -39,7 +39,8 @@ pub fn of<'a>(objects: impl IntoIterator<Item = &'a Value>, before: &[Value]) ->
     let manifest = |object: &Value| {
         let sent = before.get(object.view().uid());
         let new = manifest_of(object);
-        // Encryption makes no new revision: a holder of the key encrypts the sent manifest in place.
+        // Encryption makes no new revision: a holder of the key encrypts the sent manifest in
+        // place.
         let is_same = |sent: &Value| {
             (is_encrypted(sent) || is_encrypted(&new)) && digest(sent) == digest(&new)
         };

@@ -190,8 +190,9 @@ impl Cipher<'_> {
         Some(())
     }
 
-    /// An object that a client writes, as the catalog gets it. Values that the `stored` records have
-    /// keep their form, so that the write is no new revision by itself. `None` if the cipher fails.
+    /// An object that a client writes, as the catalog gets it. Values that the `stored` records
+    /// have keep their form, so that the write is no new revision by itself. `None` if the cipher
+    /// fails.
     pub fn encrypt(&self, object: Value, stored: &[Value]) -> Option<Value> {
         // A client may send back what it has read while no holder answered.
         let mut object = self.keys.decrypt(object)?;

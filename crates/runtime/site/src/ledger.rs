@@ -135,8 +135,8 @@ struct Book {
     names: BTreeMap<AppKey, BTreeSet<AppUid>>,
     /// Deletions by epoch.
     settled: BTreeSet<(Epoch, AppUid)>,
-    /// The applications whose replaced Secrets may be in the file, see [`with_jobs`]. `None` if that
-    /// is not known, as after a start.
+    /// The applications whose replaced Secrets may be in the file, see [`with_jobs`]. `None` if
+    /// that is not known, as after a start.
     replaced: Option<BTreeSet<AppKey>>,
 }
 

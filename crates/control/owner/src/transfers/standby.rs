@@ -379,7 +379,8 @@ impl Step<'_> {
         }
     }
 
-    /// Takes one step towards a single standby of the volumes at `from`, at a site that may hold it.
+    /// Takes one step towards a single standby of the volumes at `from`, at a site that may hold
+    /// it.
     fn replace_flawed(&mut self, from: &Target, refresh: Option<Refresh>) {
         let (app, world, before) = (self.app, self.world, self.next.transfers.clone());
         let standbys = || before.iter().filter(|one| one.stage == Stage::Standby);

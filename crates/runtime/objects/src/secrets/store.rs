@@ -91,8 +91,8 @@ pub async fn decrypt(federation: &Federation, objects: &mut [Value]) -> Vec<(usi
     failed
 }
 
-/// An Application or a Secret as the catalog has to get it, with the revision of its keyring. `None`
-/// if it can be stored as it is.
+/// An Application or a Secret as the catalog has to get it, with the revision of its keyring.
+/// `None` if it can be stored as it is.
 pub async fn encrypt(
     federation: &Federation,
     object: &Value,

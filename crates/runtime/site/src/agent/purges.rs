@@ -44,8 +44,8 @@ part! {
 
 impl Purges {
     /// Asks all members, at level 6, whether their disks have readable Secrets of an application.
-    /// `revision` is that of a write of its shard's [`records::purge_key`]. Returns the answers with
-    /// the names of the sites.
+    /// `revision` is that of a write of its shard's [`records::purge_key`]. Returns the answers
+    /// with the names of the sites.
     pub async fn ask_all(&self, app: &AppKey, revision: Revision) -> Vec<(String, Purge)> {
         let federation = &self.context.federation;
         let request = &Request::AskPurge(app.clone(), revision);

@@ -37,6 +37,10 @@ fn the_claim_of_an_uninstalled_database_holds_its_namespace_and_is_named() {
     for flag in ["--dry-run", "--wait"] {
         let said = succeeded(&ctl(net, &format!("set --require country=FR {flag}")));
         has_all(&said, &["warning: stockholm stays", "data-db-0"]);
+        assert_eq!(
+            said.contains("stockholm keeps the Secrets"),
+            flag == "--wait"
+        );
     }
     let named = ["default/data-db-0", "only copy"];
     has_all(&succeeded(&ctl(net, "site drain stockholm")), &named);

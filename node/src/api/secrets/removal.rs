@@ -7,7 +7,9 @@ use itertools::Itertools as _;
 use krake_answers::recovery::Removal;
 use krake_consensus::Expect;
 use krake_kube_api::Freshness;
-use krake_model::{AppKey, GroupId, Revision};
+use krake_model::application::CopyRole;
+use krake_model::{AppKey, GroupId, NodeId, Revision};
+use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::records;
 use krake_node_federation::federation::Federation;
 use krake_node_federation::rpc::Purge;
@@ -33,6 +35,15 @@ fn left_in_catalog(federation: &Federation, app: &AppKey, excluded: &Sites) -> O
     has_readable(&federation.catalog, app).then(|| "the values are being encrypted".to_owned())
 }
 
+/// Whether an application runs at a node, and no move is under way.
+fn stays_at(catalog: &Catalog, app: &AppKey, node: NodeId) -> bool {
+    let slot = catalog.assignment_at(app, node).ok().flatten();
+    slot.is_some_and(|(slot, _)| {
+        slot.pending.is_none()
+            && matches!(&slot.copies[..], [copy] if copy.role == CopyRole::Active)
+    })
+}
+
 pub(in crate::api) async fn ask(
     State(shared): State<ApiState>,
     Path((namespace, name)): Path<(String, String)>,
@@ -50,8 +61,13 @@ pub(in crate::api) async fn ask(
     if excluded.is_empty() || recovery_key(federation, &app.namespace).is_none() {
         return Ok(Json(Removal::default()));
     }
+    let names = excluded.values().cloned().sorted().collect();
+    let staying = excluded.extract_if(.., |node, _| stays_at(catalog, &app, *node));
+    let remains = staying
+        .map(|(_, site)| format!("{site} keeps the Secrets while the application stays there"));
     let mut removal = Removal {
-        excluded: excluded.values().cloned().sorted().collect(),
+        excluded: names,
+        remains: remains.collect(),
         waits_for: left_in_catalog(federation, &app, &excluded),
         ..Removal::default()
     };

@@ -197,7 +197,8 @@ fn an_excluded_site_stores_no_marked_value_whether_the_constraint_comes_first_or
             &format!("set {name} -n later --require {ABROAD} --wait --timeout 90s"),
         ));
         assert!(
-            said.contains("have seen the present values of the Secrets (dresden)"),
+            said.contains("have seen the present values of the Secrets (dresden)")
+                && said.contains("no node at an excluded site stores a readable Secret"),
             "{said}"
         );
     }

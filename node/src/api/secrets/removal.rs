@@ -39,8 +39,10 @@ fn left_in_catalog(federation: &Federation, app: &AppKey, excluded: &Sites) -> O
 fn stays_at(catalog: &Catalog, app: &AppKey, node: NodeId) -> bool {
     let slot = catalog.assignment_at(app, node).ok().flatten();
     slot.is_some_and(|(slot, _)| {
-        slot.pending.is_none()
-            && matches!(&slot.copies[..], [copy] if copy.role == CopyRole::Active)
+        let is_active = slot
+            .copy_at(node)
+            .is_some_and(|it| it.role == CopyRole::Active);
+        is_active && slot.copies.len() == 1 && slot.pending.is_none()
     })
 }
 

@@ -91,7 +91,9 @@ pub(super) async fn enter(call: Call<'_>, request: Request) -> Result<Response, 
         let words = parameters(&request).into_iter();
         let words = words.filter(|(key, _)| key == "command" || key == "ports");
         // Every member reads the audit trail, and a command may have a password.
-        let words = words.filter(|_| admitted.caller.holding().is_none());
+        let is_private = admitted.caller.holding().is_some()
+            || super::secrets::has_residency(&shared.parts.federation.catalog, &wanted.namespace);
+        let words = words.filter(|_| !is_private);
         let words: Vec<String> = words.map(|(_, word)| word).collect();
         let record = Record {
             detail: format!("at {}: {}", origin.site, words.join(" ")),

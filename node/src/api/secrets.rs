@@ -14,9 +14,13 @@ use krake_kube_api::selector::LabelSelector;
 use krake_kube_api::service::asked::{Asked, Hide};
 use krake_kube_api::service::with_warnings;
 use krake_kube_api::{ApiError, Cause};
+use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::kinds::GROUP;
+use krake_node_catalog::records;
+use krake_node_objects::secrets::constraints;
 use krake_node_objects::secrets::store::SecretStore;
 use krake_seal::keys::PREFIX;
+use krake_spec::residency::Residency;
 use serde_json::{Value, json};
 
 use super::Shared;
@@ -75,6 +79,13 @@ fn watched(store: Arc<SecretStore>, events: Body) -> Body {
     };
     let lines = stream::unfold(Some((store, events.into_data_stream())), next);
     Body::from_stream(lines.map(Ok::<Bytes, std::convert::Infallible>))
+}
+
+/// Whether an application of a namespace has a constraint on `country` or `operator`.
+pub(super) fn has_residency(catalog: &Catalog, namespace: &str) -> bool {
+    let all = catalog.entries(&records::objects("applications", namespace));
+    let mut apps = all.iter().filter_map(|(key, _)| records::app_of_key(key));
+    apps.any(|app| !app.is_job() && !Residency::parse(constraints(catalog, &app, None)).is_empty())
 }
 
 impl Shared {

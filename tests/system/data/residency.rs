@@ -109,9 +109,7 @@ fn a_generated_password_survives_every_accident_and_stays_out_of_the_excluded_co
     assert_ne!(volumes_with(net.site(SECOND), row), "");
     assert_ne!(volumes_with(net.site(FIRST), &password), "");
     assert_eq!(files_with(net.site(FIRST), &password), "");
-    lacks(net.site(FIRST), &[marks[1]]);
-    // The audit trail has the command that has written the row, so only volumes are searched.
-    assert_eq!(volumes_with(net.site(FIRST), row), "");
+    lacks(net.site(FIRST), &[row, marks[1]]);
 
     // Both other sites are lost, and the federation restarts from the excluded site's backup.
     let backup = net.directory().join("backup").display().to_string();

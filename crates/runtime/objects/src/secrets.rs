@@ -97,7 +97,7 @@ fn recipients(
         slots.extend(own.into_iter().map(|(_, slot, _)| slot));
     }
     let mut running = federation.allowed_sites(&Residency::default());
-    // A copy that is being deleted needs no values, and at a lost site it would stay for ever.
+    // A copy that is being deleted needs no values, and a lost site never confirms the deletion.
     running.retain(|node, _| {
         let mut copies = slots.iter().filter_map(|slot| slot.copy_at(*node));
         copies.any(|copy| copy.role != CopyRole::Deleting)

@@ -183,8 +183,10 @@ impl Step<'_> {
         let (app, mut all) = (self.app, self.next.transfers.iter());
         if let Some((pin, copy)) = asked(app, PinVolumes::Standby).zip(app.active())
             && self.next.carry_over.pinned.as_ref() != Some(&pin.requested_at)
-            && !all.any(|one| {
-                one.is_frozen() && one.to.site == pin.site && is_alive(app, self.world, &one.to)
+            && !all.any(|transfer| {
+                transfer.is_frozen()
+                    && transfer.to.site == pin.site
+                    && is_alive(app, self.world, &transfer.to)
             })
             && pin.site != copy.target.site
             && classify(app, self.memory, self.world, &copy.target) == State::Up
